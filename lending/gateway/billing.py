@@ -2,6 +2,9 @@
 
 The server reports token counts for a complete response. For an interrupted response, the counts are estimated from
 the text received, the cached fraction of the run's previous prompt, and the server's observed output rate.
+
+Some servers do not divide their counts by media type. The division cannot be recovered, so the gateway charges the
+most expensive one that fits the request and the response. A spending limit then still holds.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from msgspec.structs import replace
 from lending.gateway.meter import MEDIA, TOKENS_PER_SECOND, Meter
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
-from lending.gateway.reservations import UNSEEN_AUDIO_S
+from lending.gateway.reservations import IMAGE_TOKENS, UNSEEN_AUDIO_S, Size
 from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
 _AUDIO_COUNTS = ("input_audio_tokens", "input_video_tokens", "audio_seconds")
@@ -82,12 +85,33 @@ class Billing:
         if not usage.total:
             return []
         own = _possible(usage - sum((part for _, part in advice), NO_USAGE))
-        guesses = [meter.kinds]
-        if upstream.size.audio_s and meter.kinds.keys().isdisjoint(_AUDIO_COUNTS):
-            as_audio = {"input_audio_tokens": own.input_tokens, "audio_seconds": upstream.size.audio_s}
-            guesses.append(meter.kinds | as_audio)
-        costs = (priced(own, price, meter.cached_for_an_hour, kinds, meter.cached_for_12_hours) for kinds in guesses)
+        outputs = _possible_outputs(meter, own)
+        guesses = (read | written for read in _possible_inputs(upstream.size, meter, own) for written in outputs)
+        costs = (
+            priced(own, price, meter.cached_for_an_hour, meter.kinds | guess, meter.cached_for_12_hours)
+            for guess in guesses
+        )
         return [(upstream.model, max(costs, key=lambda cost: cost.micro_usd)), *advice]
+
+
+def _possible_inputs(size: Size, meter: Meter, usage: Usage) -> list[dict[str, int]]:
+    """Return the ways to count the prompt's media that the server has not counted. The first is as text."""
+    rest = usage.input_tokens - sum(meter.kinds.get(f"input_{kind}_tokens", 0) for kind in MEDIA)
+    guesses: list[dict[str, int]] = [{}]
+    if size.audio_s and meter.kinds.keys().isdisjoint(_AUDIO_COUNTS):
+        guesses.append({"input_audio_tokens": rest, "audio_seconds": size.audio_s})
+    if size.has_video and "input_video_tokens" not in meter.kinds:
+        guesses.append({"input_video_tokens": rest})
+    if "input_image_tokens" not in meter.kinds and (most := rest if size.has_pages else size.images * IMAGE_TOKENS):
+        guesses.append({"input_image_tokens": min(rest, most)})
+    return guesses
+
+
+def _possible_outputs(meter: Meter, usage: Usage) -> list[dict[str, int]]:
+    """Like `_possible_inputs`, for the media in the response."""
+    rest = usage.output_tokens - sum(count for name, count in meter.kinds.items() if name.startswith("output_"))
+    uncounted = {f"output_{kind}_tokens" for kind in meter.generated} - meter.kinds.keys()
+    return [{}, *({name: max(0, rest)} for name in uncounted)]
 
 
 def _possible(usage: Usage) -> Usage:

@@ -29,7 +29,7 @@ from lending.gateway.failures import (
 from lending.gateway.keys import renewed
 from lending.gateway.litellm import unwrapped
 from lending.gateway.messages import Access, UpstreamError
-from lending.gateway.meter import BYTES_PER_TOKEN, Meter
+from lending.gateway.meter import BYTES_PER_TOKEN, USUAL_IMAGE, Meter
 from lending.gateway.model_server import KeyHeader, ModelServer
 from lending.gateway.named_prices import NAME_A_PRICE
 from lending.gateway.omissions import Omission
@@ -43,7 +43,6 @@ from lending.protocol.costs.spending import NO_USAGE, Usage
 MAX_REQUESTS = 8  # the maximum concurrent requests for each task that a process can run; further requests wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # the most models that are reported for one run
-USUAL_IMAGE = 1600  # tokens
 USED_UP = UpstreamError(reason="this task has used up its budget", limit=True)
 OUT_OF_QUOTA = UpstreamError(reason="the borrower's daily quota is used up", limit=True, of_quota=True)
 

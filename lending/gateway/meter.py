@@ -28,6 +28,7 @@ from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 BYTES_PER_TOKEN = 3  # code and English average 3 to 4 bytes per token, so estimates err on the high side
 TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
 MEDIA = ("audio", "video", "image")  # their tokens cost up to 60 times as much as text
+USUAL_IMAGE = 1600  # tokens
 
 _INPUT = (
     ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
@@ -49,6 +50,7 @@ _MODALITIES = {  # the usage fields that divide a count by media type, for each 
 }
 _REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
+_GENERATED = re.compile(rb'"(?:mime_?[tT]ype": ?"|url": ?"data:)(audio|video|image)/')
 _TEXT = re.compile(
     rb'"(?:text|content|delta|thinking|reasoning(?:_content)?|partial_json|arguments)": ?"((?:[^"\\]++|\\.)*+)'
 )
@@ -64,6 +66,7 @@ class Meter:
         self.tier: dict[str, str] = {}  # the price tier that served the request, if the answer reports it
         self.advice: list[tuple[str, Usage]] = []  # the usage of other models within this answer, by model name
         self.kinds: dict[str, int] = {}  # the tokens that may have their own price, by the price table's names
+        self.generated: set[str] = set()  # the kinds of media that the answer contains
         self.uncounted: set[str] = set()  # the names of unknown kinds of tokens
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
@@ -161,7 +164,8 @@ class Meter:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             value = None
         if not (self._text_bytes and _REPEATS.fullmatch(str(as_object(value).get("type")))):
-            text_bytes = sum(map(len, _TEXT.findall(data)))
+            self.generated.update(media := [kind.decode() for kind in _GENERATED.findall(data)])
+            text_bytes = sum(map(len, _TEXT.findall(data))) + media.count("image") * USUAL_IMAGE * BYTES_PER_TOKEN
             self._text_bytes += text_bytes
             self._uncounted_bytes += text_bytes
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too

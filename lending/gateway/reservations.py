@@ -35,6 +35,8 @@ class Size(NamedTuple):
     answer: int = LONGEST_ANSWER  # the maximum number of output tokens
     audio_s: int = 0  # a high estimate of the duration of the prompt's audio
     audio_bytes: int = 0  # the part of `text_bytes` that is encoded audio
+    has_video: bool = False
+    has_pages: bool = False  # the prompt has documents or linked images, which may be billed as any number of images
 
     @property
     def prompt(self) -> int:
@@ -45,6 +47,7 @@ class Size(NamedTuple):
 def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, vendor_tools: bool) -> Size:
     """Measure a request body of `length` bytes. `objects` are its JSON objects, with normalized field names."""
     images, unseen, audio_s, audio_bytes = 0, vendor_tools, 0, 0
+    has_video = has_pages = False
     for fields in objects:
         links = [fields[name] for name in _LINKS if isinstance(fields.get(name), str)]
         kind, data = str(fields.get("mediatype") or fields.get("mimetype")), fields.get("data")
@@ -58,7 +61,11 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
                 audio_s += UNSEEN_AUDIO_S
             else:
                 audio_bytes += len(audio)
-    return Size(length, images, unseen, answer, audio_s + math.ceil(audio_bytes / AUDIO_BYTES_PER_S), audio_bytes)
+            inline = (kind, *(str(one)[:11].removeprefix("data:") for one in (*links, fields.get("filedata"))))
+            has_video |= bool(fields.get("videourl")) or any(one.startswith("video/") for one in inline)
+            has_pages |= not (audio or any(one.startswith(("audio/", "video/")) for one in inline))
+    audio_s += math.ceil(audio_bytes / AUDIO_BYTES_PER_S)
+    return Size(length, images, unseen, answer, audio_s, audio_bytes, has_video, has_pages)
 
 
 def _audio_in(fields: Mapping[str, Any], kind: str) -> str:

@@ -247,6 +247,53 @@ def test_a_prompt_with_audio_is_charged_as_audio_unless_the_server_divides_it(pa
     assert cost_of("gpt-audio", answer, size=size_with(part)).micro_usd == micro_usd
 
 
+IMAGE = {"mimetype": "image/png", "data": "AAAA"}
+VIDEO = {"mimetype": "video/mp4", "data": "AAAA"}
+
+
+@pytest.mark.parametrize(
+    ("part", "counted", "micro_usd"),
+    [
+        ({"text": "video/mp4"}, {}, 30_000 * 0.2),
+        (IMAGE, {}, 10_000 * 0.45 + 20_000 * 0.2),
+        ({"url": "https://a.test/a.png"}, {}, 30_000 * 0.45),
+        ({"mimetype": "application/pdf", "data": "AAAA"}, {}, 30_000 * 0.45),
+        (VIDEO, {}, 30_000 * 12),
+        ({"videourl": {"url": "https://a.test/a"}}, {}, 30_000 * 12),
+        ({"filedata": "data:video/mp4;base64,AAAA"}, {}, 30_000 * 12),
+        (VIDEO, {"AUDIO": 1000}, 1000 * 6.5 + 29_000 * 12),
+        (VIDEO, {"VIDEO": 1000}, 1000 * 12 + 29_000 * 0.2),
+        (IMAGE, {"IMAGE": 1000}, 1000 * 0.45 + 29_000 * 0.2),
+    ],
+)
+def test_images_and_video_are_charged_at_most_unless_the_server_counts_them(part, counted, micro_usd):
+    answer = {"usageMetadata": {"promptTokenCount": 30_000, "promptTokensDetails": modalities(**counted)}}
+    assert cost_of("gemini-embedding-2", answer, size=size_with(part)).micro_usd == micro_usd
+
+
+DRAWN = {"images": [{"image_url": {"url": "data:image/png;base64,AAAA"}}]}
+
+
+@pytest.mark.parametrize(
+    ("message", "details", "micro_usd"),
+    [
+        ({"content": json.dumps(DRAWN)}, {}, 1000 * 12),
+        (DRAWN, {}, 1000 * 120),
+        ({"inlineData": {"mimeType": "image/png", "data": "AAAA"}}, {}, 1000 * 120),
+        (DRAWN, {"reasoning_tokens": 400}, 400 * 12 + 600 * 120),
+        (DRAWN, {"image_tokens": 100}, 900 * 12 + 100 * 120),
+    ],
+)
+def test_a_generated_image_is_charged_at_most_unless_the_server_counts_it(message, details, micro_usd):
+    usage = {"prompt_tokens": 1, "completion_tokens": 1000, "completion_tokens_details": details}
+    answer = {"choices": [{"message": message}], "usage": usage}
+    assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == 2 + micro_usd
+
+
+def test_a_generated_image_is_estimated_if_the_server_counts_nothing():
+    assert cost_of("gemini-3-pro-image-preview", {"choices": [{"message": DRAWN}]}).micro_usd == 1000 * 2 + 1600 * 120
+
+
 @pytest.mark.long
 def test_uncounted_audio_is_not_estimated_at_the_density_of_text(model, open_run):
     model.queue.append(Raw(200, [b"{}"]))
