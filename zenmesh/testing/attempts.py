@@ -58,6 +58,7 @@ from zenmesh.testing.fake_agents import call_fake, describe_fake
 from zenmesh.testing.process_state import as_on_a_node
 from zenmesh.testing.scripted_messages import Messages
 from zenmesh.testing.step_order import StepOrder
+from zenmesh.testing.varying_names import describe_values, is_same_step
 from zenmesh.testing.waits import Answers, Waits
 
 Point = Literal[
@@ -77,6 +78,7 @@ MAX_JSON = 16 << 20  # the most bytes that a node accepts as the input or the re
 on_attempt: ContextVar[Callable[[Task], object]] = ContextVar("on_attempt")  # lets an async caller interrupt the task
 
 _MEMORY = "/dev/shm"
+_HASH = re.compile(r":[0-9a-f]{16}\b")  # in a generated step name
 _DESCRIPTIONS = {
     "before_save": "before save {}",
     "after_save": "after save {}",
@@ -217,11 +219,21 @@ class Execution:
     """Runs one task to completion.
 
     If `crash` is given and the worker reaches that point, the attempt is killed and the task is retried once.
-    `expected` lists the crash points that the run without a crash reached, in order.
+    `expected` lists the crash points that the run without a crash reached, in order. `expected_values` are that run's
+    `describe_values`.
     """
 
-    def __init__(self, submission: Submission, crash: Crash | None = None, expected: Sequence[Crash] = ()) -> None:
+    def __init__(
+        self,
+        submission: Submission,
+        crash: Crash | None = None,
+        expected: Sequence[Crash] = (),
+        expected_values: frozenset[str] = frozenset(),
+    ) -> None:
         self._expected = expected
+        self._expected_values = expected_values
+        self._unmatched = dict.fromkeys(one.name for one in expected)
+        self.names: dict[int | str, int | str] = {}  # what the run without a crash called each step of this run
         self._reached: list[Crash] = []
         self.submission = submission
         self.crash = crash
@@ -259,6 +271,22 @@ class Execution:
         self.run.slept_s += self.waits.clock_s
         self.run.warnings += self.waits.messages.list_warnings()
         return self.run
+
+    def describe_values(self) -> frozenset[str]:
+        """Describe the results and the saved values that the worker has stored so far."""
+        results = (step["value"] for (_, name), step in list(self.steps.items()) if not is_reserved(name))
+        return describe_values([*results, *self.run.saves])
+
+    def match_name(self, name: int | str) -> int | str:
+        """Return a step's name in the run without a crash. It differs if it contains a random stored value."""
+        if name not in self.names:
+            match = name
+            if isinstance(name, str) and name not in self._unmatched and not _HASH.search(name):
+                values, others = self.describe_values(), [one for one in self._unmatched if isinstance(one, str)]
+                match = next((one for one in others if is_same_step(name, values, one, self._expected_values)), name)
+            self._unmatched.pop(match, None)
+            self.names[name] = match
+        return self.names[name]
 
     def should_crash(self, reached: Crash) -> bool:
         """Return whether the worker has reached the point at which this run crashes.
@@ -537,7 +565,9 @@ class _SimulatedNode:
             execution.possible_crashes.append(Crash(point, name))
             if self.take_checkpoint() != execution.initial:
                 execution.possible_crashes.append(Crash(point, name, state_lost=True))
-        elif execution.run.crash is None and execution.should_crash(Crash(point, name)):
+            return
+        reached = Crash(point, execution.match_name(name))
+        if execution.run.crash is None and execution.should_crash(reached):
             self._kill()
 
     def count_step(self) -> None:
@@ -660,7 +690,7 @@ def _describe_failure(error: Exception) -> dict[str, Any]:
 
 
 def _without_hashes(crash: Crash) -> Crash:
-    return crash._replace(name=re.sub(r":[0-9a-f]{16}\b", "", str(crash.name)))
+    return crash._replace(name=_HASH.sub("", str(crash.name)))
 
 
 def _check_result(text: bytes) -> None:

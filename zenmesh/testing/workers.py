@@ -207,9 +207,10 @@ class _CrashTest:
                 f"there are {len(crashes)} possible crash points, and the limit is {MAX_CRASHES}: use a smaller input"
             )
         failures: dict[Crash, BaseException] = {}
+        submission, values = replace(reference.submission, allow=allow), reference.describe_values()
         for crash in crashes:
             try:
-                self._run(Execution(replace(reference.submission, allow=allow), crash, crashes), expected)
+                self._run(Execution(submission, crash, crashes, values), expected)
             except Exception as error:
                 failures[crash] = error
             except BaseException as error:  # for example, from `pytest.fail`
@@ -221,6 +222,7 @@ class _CrashTest:
                 message += f"\nconcurrent steps finished in random order number {order + 1}"
             elif self._reset is None and len(failures) == len(crashes):
                 message += "\nif the worker changes a file or a service, pass `reset` to restore it before each run"
+                message += "\nif its result contains a random value or the time, pass `check`"
             raise CrashTestFailed(message, failures) from next(iter(failures.values()))
 
     def _run(self, execution: Execution, expected: WorkerRun | None) -> None:
@@ -233,13 +235,14 @@ class _CrashTest:
             self.warnings.setdefault(_OPAQUE.format(kind=kind, name=name))
         if run.crash != execution.crash and expected is not None:
             raise AssertionError(
-                "this run did not reach the crash point: does `reset` restore all the state that the worker uses?"
+                "this run did not reach the crash point: does a step's name or the worker's path vary between runs,"
+                " or does the worker use state that `reset` does not restore?"
             )
         if self._check is not None:
             if (verdict := resolve(self._check(run), "run_with_crashes_async")) is not None and not verdict:
                 raise AssertionError(f"the check returned {verdict!r}")
         elif expected is not None:
-            _compare(run, expected)
+            _compare(replace(run, actions=[str(execution.names.get(key, key)) for key in run.actions]), expected)
         elif execution.skipped:
             raise AssertionError(run.warnings[0])
         elif execution.repeated:

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
+import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.util import find_spec
@@ -193,6 +194,42 @@ def test_reset_is_suggested_only_if_it_is_missing(reset: Callable[[], object] | 
     with pytest.raises(AssertionError) as failed:
         run_with_crashes(worker, reset=reset)
     assert ("pass `reset`" in str(failed.value)) == (reset is None)
+
+
+@pytest.mark.parametrize("template", ["{0}", "{0.hex:.12}", "of {0} and {0.hex}"])
+def test_names_may_contain_a_random_stored_value(template: str) -> None:
+    paid: list[str] = []
+
+    def worker(task: Task) -> str:
+        order = template.format(uuid.UUID(task.step("order", lambda: str(uuid.uuid4()))))
+        task.step(f"pack {order}", int)
+        task.step(f"pay {order}", paid.append, order, once=True, happened=lambda order: order in paid)
+        return "sent"
+
+    _, *crashed = run_with_crashes(worker)
+    assert [run.crash and run.crash.point for run in crashed] == [
+        *("before_step", "after_step") * 2,
+        *("before_action", "after_action", "after_once", "before_result"),
+    ]
+
+
+def test_a_repeated_action_is_found_if_its_key_contains_a_random_stored_value() -> None:
+    def worker(task: Task) -> None:
+        order = task.saved or uuid.uuid4().hex
+        task.save(order)
+        task.once(f"pay {order}", int, happened=lambda: False)
+
+    with pytest.raises(CrashTestFailed, match=r"the action 'pay \w+' ran 2 time"):
+        run_with_crashes(worker)
+
+
+def test_a_random_name_that_is_not_stored_is_reported() -> None:
+    def worker(task: Task) -> None:
+        task.step("order", lambda: uuid.uuid4().hex)
+        task.step(f"pack {uuid.uuid4().hex}", int)
+
+    with pytest.raises(CrashTestFailed, match="does a step's name or the worker's path vary"):
+        run_with_crashes(worker)
 
 
 def test_an_unknown_outcome_can_be_allowed() -> None:
