@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from chaos.canaries.catalog import canary
 from chaos.simulator.rules import Rules
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit
 from mesh.storage.store import Doubt, Recovered
 
 
+@canary("send-before-persist", "messages are sent before their records are durable")
 class SendBeforePersist(Rules):
     """Injected bug: a node releases effects, such as messages, before writing the records they depend on."""
 
@@ -20,6 +22,7 @@ class SendBeforePersist(Rules):
             yield Commit(compact=commit.compact, records=commit.records, rest=())
 
 
+@canary("unwritten-records", "records are reported as durable, but never written")
 class UnwrittenRecords(Rules):
     """Injected bug: a node never writes its records to disk."""
 
@@ -28,6 +31,7 @@ class UnwrittenRecords(Rules):
             yield Commit(compact=commit.compact, records=(), rest=commit.rest)
 
 
+@canary("torn-tail-accepted", "a damaged journal is treated as complete")
 class TornTailAccepted(Rules):
     """Injected bug: a node treats a damaged journal as complete, and never refetches the lost records."""
 

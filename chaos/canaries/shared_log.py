@@ -1,16 +1,20 @@
-"""Injected bugs in the log of shared tasks. Each omits one of the two majorities that make the log safe."""
+"""Injected bugs in shared tasks: their log omits one of its two majorities, or their clock or archive is wrong."""
 
 from __future__ import annotations
 
+from chaos.canaries.catalog import canary
 from chaos.canaries.patching import plant
+from chaos.scenarios.shared_tasks import damaged_archives, shared_tasks
 from chaos.simulator.host import Running
-from chaos.simulator.rules import Rules
+from lending.protocol.shared.clock import FleetClock
+from lending.storage.shared_archive import MemorySharedArchive, SharedArchive
 from mesh.protocol.core.timers import Call
 from mesh.protocol.node.node import Node
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogPromise
 from mesh.protocol.shared_log.recovery import Recovery
 from mesh.protocol.shared_log.service import SharedLog
+from wire.ids import PeerId
 from wire.time import Instant
 
 
@@ -21,12 +25,15 @@ def _passes_immediately(log: SharedLog, then: Call, now: Instant, out: Outbox) -
         SharedLog.barrier(log, then, now, out)
 
 
-class AcknowledgesAlone(Rules):
+@canary(
+    "acknowledged-alone",
+    "the leader of the shared tasks replies before a majority has its entries",
+    base=shared_tasks,
+)
+def acknowledges_alone(process: Running) -> None:
     """Injected bug: the leader releases replies and grants as soon as its own disk has the entries."""
-
-    def booted(self, process: Running) -> None:
-        if isinstance(process.node, Node):
-            plant(process.node.services.find(SharedLog).barrier, _passes_immediately)
+    if isinstance(process.node, Node):
+        plant(process.node.services.find(SharedLog).barrier, _passes_immediately)
 
 
 def _assumes_own_log(recovery: Recovery) -> dict[str, LogPromise]:
@@ -41,9 +48,43 @@ def _finishes_early(log: SharedLog, now: Instant, out: Outbox) -> None:
     SharedLog._finish_recovery(log, now, out)
 
 
-class SuccessorTrustsOwnLog(Rules):
+@canary(
+    "successor-reads-no-majority", "a new leader of the shared tasks continues from its own log", base=shared_tasks
+)
+def successor_trusts_own_log(process: Running) -> None:
     """Injected bug: a new leader continues from its own log, without reading from a majority."""
+    if isinstance(process.node, Node):
+        plant(process.node.services.find(SharedLog)._finish_recovery, _finishes_early)
 
-    def booted(self, process: Running) -> None:
-        if isinstance(process.node, Node):
-            plant(process.node.services.find(SharedLog)._finish_recovery, _finishes_early)
+
+def _own_time(clock: FleetClock, voter: PeerId, now: Instant) -> tuple[int, int] | None:
+    return FleetClock._time_of(clock, clock._context.me.peer, now)
+
+
+@canary(
+    "leader-trusts-own-clock",
+    "shared tasks expire by the leader's clock, whatever the other voters' clocks show",
+    base=shared_tasks,
+)
+def leader_trusts_own_clock(process: Running) -> None:
+    """Injected bug: the leader assumes that every voter's clock agrees with its own."""
+    if isinstance(process.node, Node):
+        plant(process.node.services.find(FleetClock)._time_of, _own_time)
+
+
+def _replaces_only_tasks(archive: MemorySharedArchive, copy: SharedArchive) -> None:
+    if archive.damage:
+        with copy._writer as database:
+            database.execute("DELETE FROM effects")
+    MemorySharedArchive._replace_with(archive, copy)
+
+
+@canary(
+    "repair-loses-records",
+    "the repair of a voter's archive restores the tasks, but not their once-only records",
+    base=damaged_archives,
+)
+def repair_loses_records(process: Running) -> None:
+    """Injected bug: a repair restores the tasks, but not their steps and once-only records."""
+    if "_replace_with" not in vars(archive := process.host.shared_archive):
+        plant(archive._replace_with, _replaces_only_tasks)

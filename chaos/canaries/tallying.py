@@ -6,9 +6,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+from chaos.canaries.catalog import WITH_A_FORK, canary
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
-from chaos.simulator.rules import Rules
 from consensus.blocks import BallotTx, Block, decode_tx
 from consensus.chain import Chain
 from consensus.governance.proposals import peek_ballot
@@ -55,11 +55,10 @@ class _LateDeadlineStep(BlockApplication):
         super().expire()
 
 
-class BallotAfterDeadline(Rules):
+@canary("ballot-after-the-deadline", "ballots are counted after the deadline", swarms=WITH_A_FORK, govern=True)
+def ballot_after_deadline(process: Running) -> None:
     """Injected bug: a ballot is counted even after its proposal's deadline."""
-
-    def booted(self, process: Running) -> None:
-        _step_by(process.node.context.chain, _LateDeadlineStep)
+    _step_by(process.node.context.chain, _LateDeadlineStep)
 
 
 class _ClaimedWeightStep(BlockApplication):
@@ -95,22 +94,21 @@ class _ClaimedWeightStep(BlockApplication):
 _CLAIMS: dict[tuple[bytes, SwarmId], int] = {}  # claimed weights, shared by all nodes
 
 
-class WeightFromMessage(Rules):
+@canary("weight-from-the-message", "a ballot is counted with the weight that it claims", govern=True)
+def weight_from_message(process: Running) -> None:
     """Injected bug: ballots are counted with the weight they claim, and one queen claims an inflated weight."""
+    _step_by(process.node.context.chain, _ClaimedWeightStep)
+    if process.host.name == _BOASTER:
+        voting: Any = process.node.services.find(Voting)
+        deciding = voting._driver
+        heavy = SimpleNamespace(validator=lambda swarm: SimpleNamespace(weight=_BOAST))
+        cast = voting._cast
 
-    def booted(self, process: Running) -> None:
-        _step_by(process.node.context.chain, _ClaimedWeightStep)
-        if process.host.name == _BOASTER:
-            voting: Any = process.node.services.find(Voting)
-            deciding = voting._driver
-            heavy = SimpleNamespace(validator=lambda swarm: SimpleNamespace(weight=_BOAST))
-            cast = voting._cast
+        def boast(*arguments: object) -> None:
+            voting._driver = SimpleNamespace(replica=SimpleNamespace(validators=heavy), submit=deciding.submit)
+            try:
+                cast(*arguments)
+            finally:
+                voting._driver = deciding
 
-            def boast(*arguments: object) -> None:
-                voting._driver = SimpleNamespace(replica=SimpleNamespace(validators=heavy), submit=deciding.submit)
-                try:
-                    cast(*arguments)
-                finally:
-                    voting._driver = deciding
-
-            voting._cast = boast
+        voting._cast = boast

@@ -6,9 +6,9 @@ from typing import TypeVar
 
 from msgspec import structs
 
+from chaos.canaries.catalog import WITH_A_LIAR, canary
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
-from chaos.simulator.rules import Rules
 from crdt.replica import Receipt
 from crdt.sync.messages import Hello, VectorRow, Want, Wants
 from crdt.sync.session import SyncEvent, SyncSession, _Heard
@@ -20,27 +20,28 @@ from wire.time import Instant
 Said = TypeVar("Said", VectorRow, Want)
 
 
-class SignatureNotChecked(Rules):
+WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that bug needs heavy traffic
+
+
+@canary("signature-not-checked", "every signature is accepted", swarms=WITH_MUCH_TO_SAY)
+def signature_not_checked(process: Running) -> None:
     """Injected bug: every signature is accepted without verification."""
-
-    def booted(self, process: Running) -> None:
-        process.node.context.replica.verify = lambda public, message, signature: True
+    process.node.context.replica.verify = lambda public, message, signature: True
 
 
-class ClockFromTheFuture(Rules):
+@canary("clock-from-the-future", "the clock accepts timestamps far in the future")
+def clock_from_the_future(process: Running) -> None:
     """Injected bug: a node advances its clock to every batch's timestamp, even one far in the future."""
+    replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock
+    receive = replica.receive
 
-    def booted(self, process: Running) -> None:
-        replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock
-        receive = replica.receive
+    def adopting(_: object, raw: bytes) -> Receipt:
+        receipt = receive(raw)
+        head = replica.head(receipt.author)
+        clock.observe(0 if head is None else head.hlc)
+        return receipt
 
-        def adopting(_: object, raw: bytes) -> Receipt:
-            receipt = receive(raw)
-            head = replica.head(receipt.author)
-            clock.observe(0 if head is None else head.hlc)
-            return receipt
-
-        plant(replica.receive, adopting)
+    plant(replica.receive, adopting)
 
 
 def _hello_without_hashes(session: SyncSession, hello: Hello) -> None:
@@ -62,17 +63,20 @@ def _with_local_hash(session: SyncSession, said: Said) -> Said:
     return said if mine is None else structs.replace(said, hash=mine.hash)
 
 
-class VectorIgnoresHash(Rules):
+@canary(
+    "version-vector-ignores-hash",
+    "two logs of the same length are assumed to have the same contents",
+    swarms=WITH_A_LIAR,
+)
+def vector_ignores_hash(process: Running) -> None:
     """Injected bug: version vectors are compared by sequence number only, not by hash."""
+    syncing = process.node.services.find(AntiEntropy)
+    prepared = syncing._prepared
 
-    def booted(self, process: Running) -> None:
-        syncing = process.node.services.find(AntiEntropy)
-        prepared = syncing._prepared
+    def planted_session(_: object, peer: PeerId, now: Instant) -> _Active:
+        active = prepared(peer, now)
+        plant(active.session._on_hello, _hello_without_hashes)
+        plant(active.session._on_message, _message_without_hashes)
+        return active
 
-        def planted_session(_: object, peer: PeerId, now: Instant) -> _Active:
-            active = prepared(peer, now)
-            plant(active.session._on_hello, _hello_without_hashes)
-            plant(active.session._on_message, _message_without_hashes)
-            return active
-
-        plant(syncing._prepared, planted_session)
+    plant(syncing._prepared, planted_session)

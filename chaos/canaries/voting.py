@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
+from chaos.canaries.catalog import WITH_A_FORK, WITH_A_LIAR, canary
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
@@ -29,6 +30,7 @@ from wire.ids import Digest, SwarmId
 from wire.time import Instant
 
 
+@canary("vote-before-fsync", "votes are sent before they are durable", govern=True)
 class VoteBeforeFsync(Rules):
     """Injected bug: votes are sent before they are written to disk. All other records are still written first."""
 
@@ -53,13 +55,12 @@ def _begin_epoch(views: Views) -> None:
     plant(views._change_rules.plan, _plan_without_lock)
 
 
-class NewViewIgnoresPrepared(Rules):
+@canary("new-view-ignores-prepared", "a new view ignores the prepared block", swarms=WITH_A_FORK, govern=True)
+def new_view_ignores_prepared(process: Running) -> None:
     """Injected bug: a view change ignores the prepared block, although that block may already have been decided."""
-
-    def booted(self, process: Running) -> None:
-        views = process.node.services.find(ReplicaDriver).replica._views
-        plant(views.begin_epoch, _begin_epoch)
-        plant(views._change_rules.plan, _plan_without_lock)
+    views = process.node.services.find(ReplicaDriver).replica._views
+    plant(views.begin_epoch, _begin_epoch)
+    plant(views._change_rules.plan, _plan_without_lock)
 
 
 def _allow_left_views(rules: SafetyRules, phase: Phase, core: Core) -> bool:
@@ -79,13 +80,12 @@ def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
     NormalCase.count(normal_case, now)
 
 
-class CommitAfterLeaving(Rules):
+@canary("commit-after-leaving", "COMMIT is sent in an abandoned view", swarms=WITH_A_LIAR, govern=True)
+def commit_after_leaving(process: Running) -> None:
     """Injected bug: a replica sends COMMIT in a view that it has already abandoned."""
-
-    def booted(self, process: Running) -> None:
-        replica = process.node.services.find(ReplicaDriver).replica
-        plant(replica._normal_case.count, _commit_in_left_views)
-        plant(replica._state.rules.allows, _allow_left_views)
+    replica = process.node.services.find(ReplicaDriver).replica
+    plant(replica._normal_case.count, _commit_in_left_views)
+    plant(replica._state.rules.allows, _allow_left_views)
 
 
 def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
@@ -95,11 +95,10 @@ def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
     pacemaker.failed = failed
 
 
-class TimerNeverResets(Rules):
+@canary("timer-never-resets", "the view timeout is never reset", swarms=WITH_A_LIAR, govern=True)
+def timer_never_resets(process: Running) -> None:
     """Injected bug: the view timeout is never reset after a decision."""
-
-    def booted(self, process: Running) -> None:
-        plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _keep_failed_count)
+    plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _keep_failed_count)
 
 
 # quorums
@@ -118,11 +117,10 @@ def _smaller_quorum(chain: Chain) -> ValidatorSet:
     return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
 
 
-class QuorumLessOne(Rules):
+@canary("quorum-less-one", "the quorum threshold is one vote too low", govern=True)
+def quorum_less_one(process: Running) -> None:
     """Injected bug: a block is decided with a voting weight that is one less than a quorum."""
-
-    def booted(self, process: Running) -> None:
-        _count_by(process, _smaller_quorum)
+    _count_by(process, _smaller_quorum)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -137,25 +135,24 @@ class _ReachableOnly(ValidatorSet):
         return max(1, sum(voter.weight for voter in self.validators if voter.swarm in near))
 
 
-class QuorumOfTheReachable(Rules):
+@canary("quorum-of-the-reachable", "the quorum counts only reachable members", swarms=WITH_A_LIAR, govern=True)
+def quorum_of_the_reachable(process: Running) -> None:
     """Injected bug: the quorum is computed from the reachable members only."""
+    context = process.node.context
 
-    def booted(self, process: Running) -> None:
-        context = process.node.context
+    def reachable() -> set[SwarmId]:
+        linked = {link.swarm for link in context.links.members() if link.swarm is not None}
+        return linked | {context.me.swarm}
 
-        def reachable() -> set[SwarmId]:
-            linked = {link.swarm for link in context.links.members() if link.swarm is not None}
-            return linked | {context.me.swarm}
+    def near(chain: Chain) -> ValidatorSet:
+        found = Chain.validators(chain)
+        return (
+            _ReachableOnly(found.epoch, found.validators, found.rule, 0, reachable=reachable)
+            if chain.governed
+            else found
+        )
 
-        def near(chain: Chain) -> ValidatorSet:
-            found = Chain.validators(chain)
-            return (
-                _ReachableOnly(found.epoch, found.validators, found.rule, 0, reachable=reachable)
-                if chain.governed
-                else found
-            )
-
-        _count_by(process, near)
+    _count_by(process, near)
 
 
 def _stale_core(chain: Chain, digest: Digest, view: int) -> Core:
@@ -167,22 +164,21 @@ def _any_epoch(chain: Chain, at: Reader, block: Block, digest: Digest, certifica
     validators.open(certificate, content, chain.federation_id, chain._verify)
 
 
-class CertificateOfAnotherEpoch(Rules):
+@canary("certificate-of-another-epoch", "a certificate from the previous epoch is accepted", govern=True)
+def certificate_of_another_epoch(process: Running) -> None:
     """Injected bug: a certificate signed by the previous epoch's voters is accepted."""
+    chain = process.node.context.chain
+    sets = [chain.validators()]
 
-    def booted(self, process: Running) -> None:
-        chain = process.node.context.chain
-        sets = [chain.validators()]
+    def earlier(chain: Chain) -> ValidatorSet:
+        found = Chain.validators(chain)
+        if found.epoch != sets[-1].epoch:
+            sets.append(found)
+        return sets[-2] if len(sets) > 1 and chain.governed else found
 
-        def earlier(chain: Chain) -> ValidatorSet:
-            found = Chain.validators(chain)
-            if found.epoch != sets[-1].epoch:
-                sets.append(found)
-            return sets[-2] if len(sets) > 1 and chain.governed else found
-
-        plant(chain.core, _stale_core)
-        plant(chain._check_certificate, _any_epoch)
-        _count_by(process, earlier)
+    plant(chain.core, _stale_core)
+    plant(chain._check_certificate, _any_epoch)
+    _count_by(process, earlier)
 
 
 def _count_by(process: Running, validators: Callable[[Chain], ValidatorSet]) -> None:

@@ -6,8 +6,9 @@ hosts (the core) is healed permanently and must converge within `settle_s`. The 
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import Annotated, Any, Literal, get_args
 
@@ -129,6 +130,10 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The host name of each swarm's original queen: s1, s2, and so on."""
         return tuple(f"s{number}" for number in range(1, self.swarms + 1))
 
+    def with_actions(self, more: Iterable[AnyAction]) -> Scenario:
+        """Return a copy of the scenario that also has the actions in `more`."""
+        return msgspec.structs.replace(self, actions=in_order([*self.actions, *more]))
+
     def has_host(self, name: str) -> bool:
         """Return True if `name` refers to an original queen's host, a twin of such a host, or a backup."""
         if queen := re.fullmatch(r"s([1-9][0-9]{0,8})'?", name):
@@ -215,6 +220,11 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                     from_full_name(action.action)
                 except UsageError as error:
                     raise ValueError(at(error, "actions", place, "action")) from None
+
+
+def in_order(actions: Iterable[AnyAction], before_ms: float = math.inf) -> tuple[AnyAction, ...]:
+    """Sort actions by time, and drop those that are not scheduled before `before_ms`."""
+    return tuple(sorted((one for one in actions if one.at_ms < before_ms), key=lambda action: action.at_ms))
 
 
 def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:

@@ -283,7 +283,7 @@ def test_a_seed_that_fails_is_written_with_its_commands(tmp_path: Path, monkeypa
 
 # canaries
 
-CANARY = next(iter(CANARIES))
+CANARY = "send-before-persist"
 
 
 @pytest.mark.long
