@@ -224,7 +224,7 @@ class LiveCluster:
         self.link_faults.clear()
         self.say("all links are repaired", healed=True)
         self._end_isolation(set(self._isolated))
-        self._network.heal()
+        self._network.set_links({})
 
     def lacks(self, way: LinkConditions) -> str:
         """Return the reason why the network cannot provide the link conditions in `way`, or "" if it can."""
@@ -269,9 +269,9 @@ class LiveCluster:
 
     def wait_for_blame(self) -> None:
         """Wait until every honest node has penalized every Byzantine swarm."""
-        self.until(
-            lambda looks: not self._uncaught(looks), "every honest node has detected the Byzantine node", self.honest
-        )
+        hostile = set(self.evidence.hostile)
+        what = "every honest node has detected the Byzantine node"
+        self.until(lambda looks: all(hostile <= caught(look) for look in looks.values()), what, self.honest)
 
     def agree(self) -> dict[str, Status]:
         """Wait until all honest nodes are operational, linked to each other and in sync. Return their statuses."""
@@ -389,11 +389,6 @@ class LiveCluster:
 
     def trace_file(self, name: str) -> Path:
         return self.directory / f"{name}.trace"
-
-    def _uncaught(self, looks: Mapping[str, Status]) -> list[str]:
-        """Return the nodes that have not penalized every hostile swarm yet, given each node's status in `looks`."""
-        hostile = set(self.evidence.hostile)
-        return [name for name, look in looks.items() if hostile - caught(look)]
 
     def exited(self) -> list[Finding]:
         """Return a (swarm name, message) pair for each honest node whose process has exited unexpectedly."""

@@ -18,7 +18,7 @@ further loss, and later data waits behind the lost segment. After too many losse
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from random import Random
 
 SEGMENT = 1_400  # bytes of a segment
@@ -93,29 +93,3 @@ def segments(data: bytes, way: LinkConditions) -> list[bytes]:
     if way == CLEAR:
         return [data]
     return [data[start : start + SEGMENT] for start in range(0, len(data), SEGMENT)] or [data]
-
-
-@dataclass(frozen=True, slots=True)
-class Network:
-    """The network conditions of every link in a live run.
-
-    - `sides`: the groups of a partition. Links between groups are cut. A node that is in no group can reach all
-      nodes.
-    - `worse`: the nodes whose links are degraded.
-    - `way`: the conditions of those degraded links.
-    - `links`: the conditions of individual links, by (source, target). These override the other fields.
-    """
-
-    sides: tuple[frozenset[int], ...] = ()
-    worse: frozenset[int] = frozenset()
-    way: LinkConditions = CLEAR
-    links: Links = field(default_factory=dict)
-
-    def between(self, one: int, other: int) -> LinkConditions:
-        """Return the conditions of the link from the node `one` to the node `other`."""
-        if (one, other) in self.links:
-            return self.links[one, other]
-        found = [side for side, group in enumerate(self.sides) for node in (one, other) if node in group]
-        if len(set(found)) > 1:
-            return CUT
-        return self.way if one in self.worse or other in self.worse else CLEAR

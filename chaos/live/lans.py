@@ -2,7 +2,7 @@
 
     with Lans(((0, 1), (2, 3, 4))) as lans:  # two LANs, with nodes 0 and 1 on the first
         process = lans.exec(3, ["python3", "-m", "http.server"])
-        lans.partition([0, 1], [2, 3, 4])  # the uplink of a LAN is cut
+        lans.set_links({(0, 3): CUT, (3, 0): CUT})  # the router drops the traffic between these two nodes
 
 The router is a namespace with a port on each LAN's switch. It forwards IPv4 and IPv6 but no multicast, like a home or
 office router. Faults between LANs are address rules on the router. Faults within a LAN are port rules on its switch.
@@ -12,13 +12,12 @@ A single LAN has no router.
 from __future__ import annotations
 
 import contextlib
-import itertools
 import subprocess
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from chaos.live import rules
-from chaos.live.conditions import LinkConditions, Links
+from chaos.live.conditions import Links
 from chaos.live.netns import FIRST_SUBNET, Lan, add_namespace, command
 
 # Duplicate address detection would keep the router from asking for IPv6 neighbours for a second.
@@ -78,22 +77,6 @@ class Lans:
         site, index = self._places[node]
         return self._lans[site].exec(index, argv, **options)
 
-    def partition(self, *groups: Sequence[int]) -> None:
-        """Partition the nodes into groups, replacing any earlier partition.
-
-        A node in no group can reach all nodes.
-        """
-        for site, lan in enumerate(self._lans):
-            lan.partition(*([self._places[node][1] for node in group if self._at(node, site)] for group in groups))
-        self._route(rules.table("inet", "cut", rules.cut(groups, self._hops)))
-
-    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Degrade all links to and from `nodes`, using the link conditions in `way`.
-
-        This replaces any earlier degradation.
-        """
-        self.set_links({ends: way for ends in itertools.permutations(self._places, 2) if set(ends) & set(nodes)})
-
     def set_links(self, links: Links) -> None:
         """Set the conditions of each link in `links`, replacing any earlier degradation."""
         for site, lan in enumerate(self._lans):
@@ -102,12 +85,6 @@ class Lans:
                 {(self._places[one][1], self._places[other][1]): link for (one, other), link in here.items()}
             )
         self._route(rules.table("inet", "worse", rules.links(links, self._hops)))
-
-    def heal(self) -> None:
-        """Remove the partition and all other link faults."""
-        for lan in self._lans:
-            lan.heal()
-        self._route(rules.no_table("inet", "cut") + rules.no_table("inet", "worse"))
 
     def _at(self, node: int, site: int) -> bool:
         return self._places[node][0] == site

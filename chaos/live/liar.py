@@ -12,16 +12,13 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from bootstrap.home.home import Home
 from bootstrap.run_options import RunOptions
 from chaos.simulator.rules import Rules
-from mesh.protocol.events import NetworkEvent
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import Channel
@@ -30,14 +27,7 @@ if TYPE_CHECKING:
     from mesh.runtime.loop import Network
 
 RATE = 0.3  # the share of outgoing messages that are corrupted
-
-
-@dataclass(frozen=True, slots=True)
-class _Speaker:
-    name: str
-
-
-_MYSELF = _Speaker("liar")
+_MYSELF = "liar"
 
 
 class CorruptingNetwork:
@@ -46,7 +36,7 @@ class CorruptingNetwork:
     def __init__(self, network: Network, rng: Rng, rate: float = RATE) -> None:
         self._network = network
         self._rules = Rules(rng)
-        self._rules.lies[_MYSELF.name] = rate
+        self._rules.lies[_MYSELF] = rate
 
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
         for said in self._rules.spoken(_MYSELF, message):
@@ -56,26 +46,8 @@ class CorruptingNetwork:
         for said in self._rules.spoken(_MYSELF, message):
             self._network.publish(topic, said)
 
-    async def receive(self) -> NetworkEvent:
-        return await self._network.receive()
-
-    def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
-        self._network.deliver_directly(take)
-
-    def corked(self) -> AbstractContextManager[None]:
-        return self._network.corked()
-
-    def subscribe(self, topic: str) -> None:
-        self._network.subscribe(topic)
-
-    def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        self._network.dial(peer, addresses)
-
-    def disconnect(self, peer: PeerId, reason: str) -> None:
-        self._network.disconnect(peer, reason)
-
-    def set_trusted(self, peer: PeerId, trusted: bool) -> None:
-        self._network.set_trusted(peer, trusted)
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._network, name)
 
 
 def main(arguments: Sequence[str]) -> None:

@@ -19,7 +19,7 @@ import threading
 import time
 from random import Random
 
-from chaos.live.conditions import CLEAR, Line, LinkConditions, Network, segments
+from chaos.live.conditions import CLEAR, Line, LinkConditions, Links, segments
 
 CHUNK = 1 << 14
 MOST_CHUNKS = 128  # queued per direction; beyond that the sender gets backpressure
@@ -32,19 +32,19 @@ class Board:
     """The current network conditions, shared between threads."""
 
     def __init__(self) -> None:
-        self._network = Network()
+        self._links: Links = {}
         self._changed = threading.Condition()
         self._is_closed = False
 
-    def show(self, network: Network) -> None:
+    def show(self, links: Links) -> None:
         """Set new conditions and wake the waiting threads."""
         with self._changed:
-            self._network = network
+            self._links = links
             self._changed.notify_all()
 
-    @property
-    def network(self) -> Network:
-        return self._network
+    def between(self, one: int, other: int) -> LinkConditions:
+        """Return the conditions of the link from the node `one` to the node `other`."""
+        return self._links.get((one, other), CLEAR)
 
     def close(self) -> None:
         """Release all waiting threads, and make future waits return immediately."""
@@ -55,15 +55,13 @@ class Board:
     def wait_open(self, one: int, other: int) -> LinkConditions:
         """Wait until the link between two nodes is open, and return its conditions."""
         with self._changed:
-            self._changed.wait_for(lambda: self._is_closed or self._network.between(one, other).is_open)
-            return CLEAR if self._is_closed else self._network.between(one, other)
+            self._changed.wait_for(lambda: self._is_closed or self.between(one, other).is_open)
+            return CLEAR if self._is_closed else self.between(one, other)
 
     def hold(self, one: int, other: int, way: LinkConditions, seconds: float) -> None:
         """Wait for `seconds`, but return early if the link's conditions no longer equal `way`."""
         with self._changed:
-            self._changed.wait_for(
-                lambda: self._is_closed or self._network.between(one, other) != way, max(0.0, seconds)
-            )
+            self._changed.wait_for(lambda: self._is_closed or self.between(one, other) != way, max(0.0, seconds))
 
 
 class Link:
@@ -101,7 +99,7 @@ class Link:
                 data = source.recv(CHUNK)
             except OSError:
                 data = b""
-            if data and not in_transit.unfinished_tasks and self._board.network.between(one, other) == CLEAR:
+            if data and not in_transit.unfinished_tasks and self._board.between(one, other) == CLEAR:
                 self._let_out(data, sink)
             else:
                 in_transit.put((data, time.monotonic()))
@@ -113,7 +111,7 @@ class Link:
         data = b"begin"
         while data:
             data, arrived = in_transit.get()
-            for segment in segments(data, self._board.network.between(one, other)):
+            for segment in segments(data, self._board.between(one, other)):
                 if self._was_reset:
                     break
                 before, conditions = conditions, self._board.wait_open(one, other)

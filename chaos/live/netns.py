@@ -22,12 +22,12 @@ import re
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from chaos.live import rules
-from chaos.live.conditions import LinkConditions, Links
+from chaos.live.conditions import Links
 
 _SERIAL = itertools.count()
 _STOP_S = 3.0
@@ -184,13 +184,6 @@ class Lan:
         A node in no group can reach all nodes.
         """
         self._nft(rules.table("bridge", "cut", rules.cut(groups, rules.ports)))
-
-    def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
-        """Degrade the links between the given pairs of nodes, using the link conditions in `way`.
-
-        This replaces any earlier degradation.
-        """
-        self._nft(rules.table("bridge", "worse", rules.worse(pairs, way, rules.ports)))
 
     def set_links(self, links: Links) -> None:
         """Set the conditions of each link in `links`, replacing any earlier degradation."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 import subprocess
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from bootstrap.home.home import Home
@@ -40,20 +40,8 @@ class FaultyNetwork(Protocol):
     def launch(self, number: int) -> Launch:
         """Return the function that starts the node of swarm `number`."""
 
-    def partition(self, *groups: Sequence[int]) -> None:
-        """Partition the network into groups."""
-
-    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Degrade all links to and from the swarms in `nodes`, using the link conditions in `way`.
-
-        This replaces any earlier degradation.
-        """
-
     def set_links(self, links: Links) -> None:
-        """Set the conditions of each link in `links`, replacing any earlier degradation."""
-
-    def heal(self) -> None:
-        """Remove the partition and all other link faults."""
+        """Set the conditions of each link in `links`, and remove the faults from all other links."""
 
     def close(self) -> None:
         """Release all resources."""
@@ -88,7 +76,6 @@ class LanNetwork:
     def __init__(self, lans: Sequence[Sequence[int]]) -> None:
         self._lans = Lans(lans)
         self._lans.__enter__()
-        self.partition, self.worsen, self.heal = self._lans.partition, self._lans.worsen, self._lans.heal
         self.set_links, self.close = self._lans.set_links, self._lans.close
 
     def lacks(self, way: LinkConditions) -> str:
@@ -130,13 +117,9 @@ class DirectNetwork:
     def launch(self, number: int) -> Launch:
         return self._launch
 
-    def _refuse(self, *arguments: object, **options: object) -> None:
-        raise UsageError(self.lacks(LinkConditions()))
-
-    partition = worsen = set_links = _refuse
-
-    def heal(self) -> None:
-        """Do nothing, since this network never has faults."""
+    def set_links(self, links: Links) -> None:
+        if links:
+            raise UsageError(self.lacks(LinkConditions()))
 
     def close(self) -> None:
         """Do nothing, since this network owns no resources."""
@@ -151,7 +134,6 @@ class LoopbackNetwork:
         self._count = count
         self._launch = launch or subprocess.Popen
         self._relays = Relays(count, serve=False)
-        self.partition, self.worsen, self.heal = self._relays.partition, self._relays.worsen, self._relays.heal
         self.set_links, self.close = self._relays.set_links, self._relays.close
 
     def lacks(self, way: LinkConditions) -> str:

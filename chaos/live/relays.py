@@ -14,12 +14,10 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Collection, Sequence
-from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 
-from chaos.live.conditions import LinkConditions, Links, Network
+from chaos.live.conditions import Links
 from chaos.live.links import Board, Link
 
 RELAY_HOST = "127.0.0.1"
@@ -54,24 +52,9 @@ class Relays:
     def announce(self, number: int) -> str:
         return f"/ip4/{RELAY_HOST}/tcp/{self._listeners[number].getsockname()[1]}"
 
-    def partition(self, *groups: Sequence[int]) -> None:
-        """Partition the nodes into `groups`, replacing any earlier partition. Ungrouped nodes can reach all nodes."""
-        self._board.show(replace(self._board.network, sides=tuple(map(frozenset, groups))))
-
-    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Degrade all links to and from `nodes`, using the link conditions in `way`.
-
-        This replaces any earlier degradation.
-        """
-        self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
-
     def set_links(self, links: Links) -> None:
         """Set the conditions of these links, and remove the faults from all other links."""
-        self._board.show(Network(links=links))
-
-    def heal(self) -> None:
-        """Remove the partition and all other link faults."""
-        self._board.show(Network())
+        self._board.show(links)
 
     def close(self) -> None:
         """Stop accepting connections, and release those that are waiting."""

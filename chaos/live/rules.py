@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from chaos.live.conditions import LinkConditions, Links
+from chaos.live.conditions import Links
 
 BURST = 1 << 14  # the burst of a limited link, in bytes; TCP adapts to it
 _MILLION = 1_000_000
@@ -38,14 +38,6 @@ def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
     for ones, others in itertools.permutations(groups, 2):
         for one, other in itertools.product(ones, others):
             yield from (f"{frames} drop" for frames in match(one, other))
-
-
-def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
-    """Yield the nftables rules that degrade the link between each pair of nodes, in both directions.
-
-    `way` gives the link conditions to apply.
-    """
-    return links({ends: way for one, other in pairs for ends in ((one, other), (other, one))}, match)
 
 
 def links(conditions: Links, match: Match) -> Iterator[str]:

@@ -93,7 +93,7 @@ class Gossip:
             if len(link.behind) < MAX_WAITING:
                 link.behind.append(partial(self._pass, source, target, letter))
             return
-        for message in world.rules.spoken(source, letter.message, target.name):
+        for message in world.rules.spoken(source.name, letter.message, target.name):
             copies = 2 if link.duplicate and self._rng.random() < link.duplicate else 1
             sent = (
                 letter if message is letter.message else Letter(world.number(), letter.author, letter.topic, message)

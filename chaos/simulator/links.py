@@ -220,7 +220,7 @@ class Links:
         world, conditions = self._world, connection.directions[host.name]
         if other.byzantine and code_of(message) == MessageType.HEARD:
             return  # a Byzantine host ignores HEARD, which reports its own votes to it
-        for forged in world.rules.spoken(host, message, other.name):
+        for forged in world.rules.spoken(host.name, message, other.name):
             message = forged
             urgent = channel is Channel.PRIORITY
             delay = self.delay(conditions, len(message), urgent)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import ClassVar, Protocol
+from typing import ClassVar
 
 from chaos.faults.byzantine import ByzantineQueen
 from chaos.simulator.host import Running
@@ -25,13 +25,6 @@ from wire.types import MessageType
 _REPLAYS = 64  # messages that a Byzantine host keeps for replay
 _MOST_COUNTED = 1 << 16  # the most messages whose repetitions are counted
 _BOMB = b"\x82\x04" + b"\x5a\x00\x40\x00\x00"  # a truncated BATCH whose header claims 4 MiB
-
-
-class Speaker(Protocol):
-    """A sender, identified by name."""
-
-    @property
-    def name(self) -> str: ...
 
 
 class Chances:
@@ -83,7 +76,7 @@ class Rules:
     def relay_started(self, places: Places) -> None:
         """Called after the relay has started. A subclass may inject its bug here."""
 
-    def spoken(self, host: Speaker, message: bytes, to: str = "") -> Iterable[bytes]:
+    def spoken(self, host: str, message: bytes, to: str = "") -> Iterable[bytes]:
         """Return the messages that `host` actually sends to `to` in place of `message`.
 
         An honest host sends `message` unchanged.
@@ -91,12 +84,12 @@ class Rules:
         # A Byzantine queen does not deceive its own backup.
         if not (self.lies or self.deceivers) or code_of(message) == MessageType.WORK_COPY:
             return (message,)
-        deceiver, rate = self.deceivers.get(host.name), self.lies.get(host.name)
+        deceiver, rate = self.deceivers.get(host), self.lies.get(host)
         if rate is None and (deceiver is None or not deceiver.lies):
             return (message,)
-        chance = self._chances.of(host.name, to, message)
+        chance = self._chances.of(host, to, message)
         said = (message,) if deceiver is None else deceiver.tamper(message, chance.split)
-        return said if rate is None else self._lied(host.name, said, rate, chance.split("lie"))
+        return said if rate is None else self._lied(host, said, rate, chance.split("lie"))
 
     def _lied(self, name: str, messages: Iterable[bytes], rate: float, rng: Rng) -> Iterator[bytes]:
         kept = self._kept.setdefault(name, deque(maxlen=_REPLAYS))

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from chaos.live import netns
-from chaos.live.conditions import LinkConditions
+from chaos.live.conditions import CUT, LinkConditions, Links
 from chaos.live.lans import Lans
 from tests.support.processes import patiently
 
@@ -80,13 +80,17 @@ def test_network_can_use_a_single_address_family() -> None:
         assert reaches(lan, 0, lan.ipv6(1))
 
 
+def between(ones: list[int], others: list[int], way: LinkConditions) -> Links:
+    return {ends: way for one in ones for other in others for ends in ((one, other), (other, one))}
+
+
 def test_total_packet_loss_acts_as_a_partition_until_healed() -> None:
     with netns.Lan(3) as lan:
-        lan.worsen([(0, 1)], LinkConditions(loss=1.0))
+        lan.set_links(between([0], [1], LinkConditions(loss=1.0)))
         assert not reaches(lan, 0, lan.ipv4(1))
         assert not reaches(lan, 1, lan.ipv6(0))
         assert reaches(lan, 0, lan.ipv4(2))
-        lan.worsen([(0, 1)], LinkConditions(bytes_per_s=1_000))
+        lan.set_links(between([0], [1], LinkConditions(bytes_per_s=1_000)))
         assert comes_to_reach(lan, 0, lan.ipv4(1))
         lan.heal()
         assert comes_to_reach(lan, 1, lan.ipv6(0))
@@ -115,24 +119,24 @@ def test_lans_are_joined_by_a_router_and_an_uplink_can_be_cut() -> None:
     with lans() as net:
         assert meet(net, 0, 1)
         assert meet(net, 0, 2)
-        net.partition([0, 1], [2])
+        net.set_links(between([0, 1], [2], CUT))
         assert meet(net, 0, 1)
         assert part(net, 2, 1)
-        net.partition([0], [1, 2])
+        net.set_links(between([0], [1, 2], CUT))
         assert part(net, 0, 1)
         assert part(net, 0, 2)
         assert meet(net, 1, 2)
-        net.heal()
+        net.set_links({})
         assert meet(net, 2, 0)
 
 
 def test_packet_loss_applies_across_lans() -> None:
     with lans() as net:
-        net.worsen([0], LinkConditions(loss=1.0))
+        net.set_links(between([0], [1, 2], LinkConditions(loss=1.0)))
         assert part(net, 0, 1)
         assert part(net, 2, 0)
         assert meet(net, 2, 1)
-        net.heal()
+        net.set_links({})
         assert meet(net, 0, 2)
 
 

@@ -15,7 +15,7 @@ from chaos.faults.dispatch import perform
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Disk, DiskFault, Left, Lie, Move, Start, Task
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.process import Process
-from chaos.simulator.rules import Rules, Speaker
+from chaos.simulator.rules import Rules
 from chaos.simulator.runner import run
 from wire.frame import code_of
 from wire.rng import Rng
@@ -64,7 +64,7 @@ class Strike(Rules):
     def booted(self, process: Process) -> None:
         self._process = process
 
-    def spoken(self, host: Speaker, message: bytes, to: str = "") -> Iterable[bytes]:
+    def spoken(self, host: str, message: bytes, to: str = "") -> Iterable[bytes]:
         if code_of(message) == self._message:
             self.left -= 1
             if not self.left:

@@ -6,12 +6,11 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from bootstrap.home.socket_path import find_socket
-from chaos.live.conditions import CLEAR, LinkConditions, Network
+from chaos.live.conditions import LinkConditions
 from chaos.live.relays import NODE_HOST, Relays, free_port
 from lending.protocol.migration.source import Step
 from tests.support import indexing_agent
@@ -26,23 +25,12 @@ NAMES = ("office", "laptop", "tower")
 PATIENCE_S = 60.0
 
 
-@dataclass(frozen=True)
-class Pair(Network):
-    """A network in which only the link between the two nodes in `worse` is degraded."""
-
-    def between(self, one: int, other: int) -> LinkConditions:
-        return self.way if self.worse == {one, other} else CLEAR
-
-
 class Lines(Relays):
     """Relays between the nodes. The conditions of each link can be set separately."""
 
     def __init__(self) -> None:
         super().__init__(len(NAMES))
         self._node_ports = [free_port(NODE_HOST) for _ in NAMES]  # a node that starts again needs the same one
-
-    def change(self, pair: frozenset[int], way: LinkConditions) -> None:
-        self._board.show(Pair(worse=pair, way=way))
 
 
 class Scene:
@@ -93,7 +81,7 @@ class Scene:
 
     def change(self, way: LinkConditions) -> None:
         """Set the conditions of the link between source and destination."""
-        self.lines.change(frozenset((1, 2)), way)
+        self.lines.set_links({(1, 2): way, (2, 1): way})
 
     def shown(self) -> dict[str, Any]:
         return self.office.call("task/show", {"task": self.task})

@@ -21,10 +21,9 @@ MESSAGE = bytes(range(40, 80))
 
 def spoken(rate: float, count: int = 2_000) -> list[tuple[bytes, ...]]:
     """Return what a liar sends for each of this many distinct messages."""
-    world = quiet(2)
     rules = Rules(Rng(1))
     rules.lies["s1"] = rate
-    return [tuple(rules.spoken(world.hosts["s1"], MESSAGE + b"%d" % number)) for number in range(count)]
+    return [tuple(rules.spoken("s1", MESSAGE + b"%d" % number)) for number in range(count)]
 
 
 def changed_bits(one: bytes, other: bytes) -> int:
@@ -62,10 +61,9 @@ def test_liar_corrupts_at_its_rate_and_honest_hosts_never_do() -> None:
     honest = sum(lie_of(number, said) == "none" for number, said in enumerate(spoken(0.3)))
     assert 1_300 < honest < 1_500
     assert all(lie_of(number, said) == "none" for number, said in enumerate(spoken(0.0)))
-    world = quiet(2)
     rules = Rules(Rng(1))
     rules.lies["s2"] = 1.0
-    assert list(rules.spoken(world.hosts["s1"], MESSAGE)) == [MESSAGE]
+    assert list(rules.spoken("s1", MESSAGE)) == [MESSAGE]
 
 
 def test_corruption_affects_links_and_gossip_for_a_limited_time() -> None:

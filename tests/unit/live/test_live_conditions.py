@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from chaos.live.conditions import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, LinkConditions, Network, segments
+from chaos.live.conditions import CLEAR, RETRANSMIT_S, SEGMENT, Line, LinkConditions, segments
 
 BAD = LinkConditions(loss=0.1)
 
@@ -68,10 +68,3 @@ def test_bytes_are_segmented_on_an_impaired_path() -> None:
     assert b"".join(parts) == data
     assert max(map(len, parts)) == SEGMENT
     assert segments(b"", BAD) == [b""], "the end goes over the way too"
-
-
-def test_network_reports_the_conditions_of_each_path() -> None:
-    network = Network(sides=(frozenset({0, 1}), frozenset({2})), worse=frozenset({1}), way=BAD)
-    assert network.between(0, 2) == network.between(2, 1) == CUT
-    assert network.between(0, 1) == network.between(1, 3) == BAD
-    assert network.between(0, 3) == network.between(3, 2) == CLEAR

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from chaos.live.conditions import LinkConditions
+from chaos.live.conditions import CUT, LinkConditions, Links
 from chaos.live.relays import NODE_HOST, RELAY_HOST, Relays, free_port
 
 QUIET_S = 0.3  # the wait for silence; too short a wait could pass a broken relay, but never fail a good one
@@ -18,6 +18,10 @@ TARGET = 1
 FAR = LinkConditions(delay_ms=3_600_000)
 NARROW = LinkConditions(bytes_per_s=1)
 LETTER = b"letter" * 1_000
+
+
+def both_ways(way: LinkConditions) -> Links:
+    return {(0, 1): way, (1, 0): way}
 
 
 def port_of(address: str) -> int:
@@ -81,40 +85,32 @@ def test_bytes_pass_both_ways() -> None:
 def test_partition_holds_in_flight_data_until_it_heals(forth: bool) -> None:
     with relays() as (one, server), linked(one, server) as ends:
         source, sink = ends if forth else reversed(ends)
-        one.partition([0], [1])
+        one.set_links(both_ways(CUT))
         source.sendall(b"x")
         assert is_silent(sink)
-        one.heal()
+        one.set_links({})
         assert sink.recv(1) == b"x"
 
 
 def test_close_is_not_propagated_across_a_partition() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.partition([0], [1])
+        one.set_links(both_ways(CUT))
         near.close()
         assert is_silent(far)
-        one.heal()
+        one.set_links({})
         assert far.recv(1) == b""
 
 
 def test_a_new_connection_waits_for_the_cut_to_heal() -> None:
     with relays() as (one, server):
-        one.partition([0], [1])
+        one.set_links(both_ways(CUT))
         with dial(one):
             server.settimeout(QUIET_S)
             with pytest.raises(TimeoutError):
                 server.accept()
-            one.heal()
+            one.set_links({})
             server.settimeout(PATIENCE_S)
             server.accept()[0].close()
-
-
-@pytest.mark.parametrize("groups", [([0, 1],), ([0],), ([], [0, 1])], ids=["one side", "in no group", "empty side"])
-def test_nodes_on_the_same_side_or_on_neither_still_connect(groups: tuple[list[int], ...]) -> None:
-    with relays() as (one, server), linked(one, server) as (near, far):
-        one.partition(*groups)
-        near.sendall(b"x")
-        assert far.recv(1) == b"x"
 
 
 @pytest.mark.parametrize("way", [FAR, NARROW], ids=["far", "narrow"])
@@ -122,23 +118,23 @@ def test_nodes_on_the_same_side_or_on_neither_still_connect(groups: tuple[list[i
 def test_in_flight_data_arrives_intact_once_the_path_recovers(forth: bool, way: LinkConditions) -> None:
     with relays() as (one, server), linked(one, server) as ends:
         source, sink = ends if forth else reversed(ends)
-        one.worsen([1], way)
+        one.set_links(both_ways(way))
         source.sendall(LETTER)
         assert is_silent(sink)
-        one.heal()
+        one.set_links({})
         assert received(sink, len(LETTER)) == LETTER
 
 
 def test_briefly_impaired_path_preserves_order() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.worsen([0], LinkConditions(delay_ms=1, jitter_ms=5, bytes_per_s=10_000_000, loss=0.01))
+        one.set_links(both_ways(LinkConditions(delay_ms=1, jitter_ms=5, bytes_per_s=10_000_000, loss=0.01)))
         near.sendall(LETTER)
         assert received(far, len(LETTER)) == LETTER
 
 
 def test_total_loss_resets_the_connection() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.worsen([0], LinkConditions(loss=1.0))
+        one.set_links(both_ways(LinkConditions(loss=1.0)))
         near.sendall(b"x")
         for end in (near, far):
             with pytest.raises(ConnectionResetError):
@@ -147,18 +143,8 @@ def test_total_loss_resets_the_connection() -> None:
 
 def test_other_paths_are_unaffected() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.worsen([], FAR)
+        one.set_links({(0, 2): CUT, (2, 1): FAR})
         near.sendall(b"x")
-        assert far.recv(1) == b"x"
-
-
-def test_partition_outlasts_an_expiring_impairment() -> None:
-    with relays() as (one, server), linked(one, server) as (near, far):
-        one.partition([0], [1])
-        one.worsen([0], LinkConditions(delay_ms=1))
-        near.sendall(b"x")
-        assert is_silent(far)
-        one.heal()
         assert far.recv(1) == b"x"
 
 
@@ -172,7 +158,7 @@ def test_a_non_member_is_disconnected() -> None:
 def test_closing_disconnects_everyone_even_across_a_partition() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         address = near.getpeername()
-        one.partition([0], [1])
+        one.set_links(both_ways(CUT))
         near.shutdown(socket.SHUT_WR)
         one.close()
         assert far.recv(1) == b""

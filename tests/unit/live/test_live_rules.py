@@ -34,11 +34,11 @@ def test_unpartitioned_network_has_no_drop_rules(groups: list[list[int]]) -> Non
     ids=["lossy", "narrow"],
 )
 def test_impairment_applies_in_both_directions(way: LinkConditions, verdict: str) -> None:
-    assert list(rules.worse([(0, 2)], way, rules.ports)) == [f"{HERE} {verdict}", f"{BACK} {verdict}"]
+    assert list(rules.links({(0, 2): way, (2, 0): way}, rules.ports)) == [f"{HERE} {verdict}", f"{BACK} {verdict}"]
 
 
 def test_unimpaired_path_has_no_rules() -> None:
-    assert list(rules.worse([(0, 2)], LinkConditions(), rules.ports)) == []
+    assert list(rules.links({(0, 2): LinkConditions()}, rules.ports)) == []
 
 
 def test_new_rule_table_replaces_the_previous_one() -> None:
