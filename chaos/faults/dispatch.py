@@ -1,17 +1,16 @@
 """Performs the actions of a scenario, and heals hosts for the liveness phase.
 
-`ACTION_HANDLERS` maps each action type to the function that performs it. An action with a duration is undone when the
-duration ends. An action that does not apply, such as starting a running host, has no effect, and the run's summary
-reports the reason.
+`ACTION_HANDLERS` maps each type of action on one host to the function that performs it. An action with a duration is
+undone when the duration ends. An action that does not apply, such as starting a running host, has no effect, and the
+run's summary reports the reason.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from copy import copy
 from functools import partial
-from typing import Any
 
 import msgspec
 
@@ -20,7 +19,7 @@ from chaos.coding.workloads.reviews import REVIEWING
 from chaos.faults.archive_damage import damage_archive, is_needed
 from chaos.faults.forged_requests import forge
 from chaos.faults.hostile import HOSTILITY
-from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
+from chaos.faults.network import restore, sides, spoil
 from chaos.faults.restores import restore_home
 from chaos.scenarios.actions import (
     Action,
@@ -29,17 +28,22 @@ from chaos.scenarios.actions import (
     Batch,
     Chat,
     Clock,
+    Clog,
     Crash,
+    Cut,
     Disk,
     DiskFault,
     Forge,
+    Hangup,
     Lag,
+    Link,
     Move,
     Pause,
     Pay,
     Refund,
     Remove,
     Restore,
+    Roam,
     Send,
     Start,
     Stop,
@@ -53,7 +57,7 @@ from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.host import Host
 from chaos.simulator.observation import leader, lender, obstacle
 from chaos.simulator.trace import Kind
-from chaos.simulator.world import SECOND, World
+from chaos.simulator.world import SECOND, Handlers, World
 from chaos.workloads import mailboxes
 from chaos.workloads.bookings import BOOKING
 from chaos.workloads.governance import GOVERNANCE_ACTIONS
@@ -76,6 +80,7 @@ from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.parsing import Shared
+from wire.time import MILLISECOND
 
 _USER: tuple[type[Action], ...] = (
     Write,
@@ -104,7 +109,10 @@ def perform(world: World, action: AnyAction) -> None:
         world.performed.append(action)
         named = sides(action) or " ".join(hosts_of(action))
         world.trace.note(world.now, "", Kind.FAULT, type(action).__name__.lower(), named)
-    ACTION_HANDLERS[type(action)](world, action)
+    if isinstance(action, Cut | Clog | Link):
+        spoil(world, action)
+    elif (host := world.hosts.get(action.host)) is not None:
+        ACTION_HANDLERS[type(action)](world, action, host)
 
 
 def _aim(world: World, action: AnyAction, until: int) -> None:
@@ -152,9 +160,8 @@ def heal(world: World, core: Sequence[Host]) -> None:
 # processes
 
 
-def _crash(world: World, action: Crash) -> None:
-    host = world.hosts.get(action.host)
-    if host is None or host.process is None:
+def _crash(world: World, action: Crash, host: Host) -> None:
+    if host.process is None:
         return
     if action.for_ms is not msgspec.UNSET:
         world.later(action.for_ms * MILLISECOND, partial(world.start, host))
@@ -166,21 +173,8 @@ def _crash(world: World, action: Crash) -> None:
     world.crashed(host, f"crashed ({action.leaves})", leaves=action.leaves)
 
 
-def _start(world: World, action: Start) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        world.start(host)
-
-
-def _stop(world: World, action: Stop) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        world.stop(host)
-
-
-def _pause(world: World, action: Pause) -> None:
-    host = world.hosts.get(action.host)
-    process = host.process if host is not None else None
+def _pause(world: World, action: Pause, host: Host) -> None:
+    process = host.process
     if process is None or process.paused:
         return
     process.paused = True
@@ -194,10 +188,7 @@ def _pause(world: World, action: Pause) -> None:
     world.later(action.for_ms * MILLISECOND, resume)
 
 
-def _lag(world: World, action: Lag) -> None:
-    host = world.hosts.get(action.host)
-    if host is None:
-        return
+def _lag(world: World, action: Lag, host: Host) -> None:
     host.lag = action.ms * MILLISECOND
 
     def catch_up() -> None:
@@ -208,13 +199,15 @@ def _lag(world: World, action: Lag) -> None:
     world.later(action.for_ms * MILLISECOND, catch_up)
 
 
+def _hangup(world: World, action: Hangup, host: Host) -> None:
+    if (other := world.hosts.get(action.other)) is not None:
+        world.links.hang_up(host, other)
+
+
 # disks and clocks
 
 
-def _disk(world: World, action: Disk) -> None:
-    host = world.hosts.get(action.host)
-    if host is None:
-        return
+def _disk(world: World, action: Disk, host: Host) -> None:
     match action.fault:
         case DiskFault.FULL:
             host.disk.capacity = host.disk.used()
@@ -252,10 +245,7 @@ def _end_disk_fault(world: World, host: Host, fault: DiskFault) -> None:
     world.trace.note(world.now, host.name, Kind.DISK, "mended", fault)
 
 
-def _clock(world: World, action: Clock) -> None:
-    host = world.hosts.get(action.host)
-    if host is None:
-        return
+def _clock(world: World, action: Clock, host: Host) -> None:
     host.clocks.drift(world.now, action.drift_ppm)
     host.clocks.wall_offset_ms = action.skew_ms
     host.clocks.frozen_ms = None
@@ -281,58 +271,54 @@ def _set_clock(world: World, host: Host, action: Clock) -> None:
 # users
 
 
-def _write(world: World, action: Write) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        text = world.rng.split(f"value/{action.key}/{action.at_ms}").bytes(max(1, action.size // 2)).hex()
-        world.ask_for(action, host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
+def _write(world: World, action: Write, host: Host) -> None:
+    text = world.rng.split(f"value/{action.key}/{action.at_ms}").bytes(max(1, action.size // 2)).hex()
+    world.ask_for(action, host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
 
 
-def _task(world: World, action: Task, key: str | None = None) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        given = msgspec.json.encode(action)
-        submit = TaskSubmit(
-            type=POOL.type,
-            input=given,
-            priority=action.priority,
-            swarms=action.targets,
-            budget=action.budget,
-            key=key,
-        )
-        world.ask_for(action, host, submit)
+def _task(world: World, action: Task, host: Host, key: str | None = None) -> None:
+    given = msgspec.json.encode(action)
+    submit = TaskSubmit(
+        type=POOL.type,
+        input=given,
+        priority=action.priority,
+        swarms=action.targets,
+        budget=action.budget,
+        key=key,
+    )
+    world.ask_for(action, host, submit)
 
 
-def _pay(world: World, action: Pay) -> None:
+def _pay(world: World, action: Pay, host: Host) -> None:
     def cancel() -> None:
-        if (host := world.hosts.get(action.host)) is not None and host.process is not None:
+        if host.process is not None:
             for task in host.process.node.services.find(TaskStore).all_active():
                 if task.key == action.order:
                     world.ask(host, TaskStop(task=task.id))
 
-    _task(world, action, action.order or None)
+    _task(world, action, host, action.order or None)
     if action.cancel_ms is not msgspec.UNSET:
         world.later(action.cancel_ms * MILLISECOND, cancel)
 
 
-def _send(world: World, action: Send) -> None:
+def _send(world: World, action: Send, host: Host) -> None:
     given, seen = msgspec.json.encode(action), set[str]()
 
     def send(number: int) -> None:
         """Send a new message and repeat the one before it, even if the task has ended."""
-        if (host := world.hosts.get(action.host)) is None or host.process is None:
+        if host.process is None:
             return
         seen.update(one.id for one in host.process.node.services.find(TaskStore).all_active() if one.input == given)
         for id_ in sorted(seen):
             for one in range(max(0, number - 1), min(number + 1, action.count)):
                 world.ask(host, TaskSend(task=id_, name=mailboxes.NAME, value=b"%d" % one, key=f"event-{one}"))
 
-    _task(world, action)
+    _task(world, action, host)
     for number in range(action.count + 1):
         world.later((1 + number * action.every_ms) * MILLISECOND, partial(send, number))
 
 
-def _chat(world: World, action: Chat) -> None:
+def _chat(world: World, action: Chat, host: Host) -> None:
     given, rng = msgspec.json.encode(action), world.rng.split(f"chat/{action.host}/{action.at_ms}")
     session = f"chat-{rng.bytes(4).hex()}"
 
@@ -350,7 +336,7 @@ def _chat(world: World, action: Chat) -> None:
                 if_busy="cancel" if action.interrupts and one % 2 else None,
             )
             if not world.scenario.shared_per_minute:
-                if (host := world.hosts.get(action.host)) is not None and host.process is not None:
+                if host.process is not None:
                     world.ask(host, submit)
             elif hosts := [host for host in world.hosts.values() if host.process is not None]:
                 world.ask(rng.choice(hosts), Shared(operation=submit))
@@ -360,12 +346,12 @@ def _chat(world: World, action: Chat) -> None:
         world.later(number * action.every_ms * MILLISECOND, partial(send, number))
 
 
-def _ask(world: World, action: Ask) -> None:
+def _ask(world: World, action: Ask, host: Host) -> None:
     given, seen = msgspec.json.encode(action), set[tuple[str, str]]()
 
     def answer(number: int) -> None:
         """Answer every question that the task has ever had, whether or not it is still open."""
-        if (host := world.hosts.get(action.host)) is None or host.process is None:
+        if host.process is None:
             return
         services = host.process.node.services
         for question in services.find(Tasks).questions:
@@ -374,48 +360,44 @@ def _ask(world: World, action: Ask) -> None:
         for id_, question_id in sorted(seen):
             world.ask(host, TaskAnswer(task=id_, id=question_id, value=b"%d" % number))
 
-    _task(world, action)
+    _task(world, action, host)
     for number in range(_ANSWERS):
         world.later((action.after_ms + number * _ANSWER_EVERY_MS) * MILLISECOND, partial(answer, number))
 
 
-def _batch(world: World, action: Batch) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        items = (TaskItem(input=msgspec.Raw(msgspec.json.encode(action))),) * action.count
-        submit = TaskSubmitMany(
-            type=POOL.type, items=items, priority=action.priority, swarms=action.targets, budget=action.budget
-        )
-        world.ask_for(action, host, submit)
+def _batch(world: World, action: Batch, host: Host) -> None:
+    items = (TaskItem(input=msgspec.Raw(msgspec.json.encode(action))),) * action.count
+    submit = TaskSubmitMany(
+        type=POOL.type, items=items, priority=action.priority, swarms=action.targets, budget=action.budget
+    )
+    world.ask_for(action, host, submit)
 
 
-def _move(world: World, action: Move) -> None:
-    host, other = world.hosts.get(action.host), world.hosts.get(action.other or "")
-    if host is None or (other is None and action.other is not None):
+def _move(world: World, action: Move, host: Host) -> None:
+    other = world.hosts.get(action.other or "")
+    if other is None and action.other is not None:
         return
     working = [] if host.process is None else host.process.node.services.find(Moves).movable()
     if working:
         swarm = None if other is None else other.home.owner or other.name
         world.ask_for(action, host, MoveAgent(agent=working[0], swarm=swarm))
         return
-    world.summary.skip(action, f"no agent is working on {host.name}")
-    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
-        world.later(_LOOK_MS * MILLISECOND, partial(_move, world, action))
+    retry = partial(_move, world, action, host)
+    world.postpone(action, f"no agent is working on {host.name}", retry, _LOOK_MS, _PATIENCE_MS)
 
 
-def _remove(world: World, action: Remove) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        world.ask_for(action, host, MemoryRemove(key=action.key))
+def _remove(world: World, action: Remove, host: Host) -> None:
+    world.ask_for(action, host, MemoryRemove(key=action.key))
 
 
-ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
+ACTION_HANDLERS: Handlers = {
     Crash: _crash,
-    Start: _start,
-    Stop: _stop,
+    Start: lambda world, action, host: world.start(host),
+    Stop: lambda world, action, host: world.stop(host),
     Pause: _pause,
     Lag: _lag,
-    **LINK_FAULTS,
+    Hangup: _hangup,
+    Roam: lambda world, action, host: world.roam(host),
     Disk: _disk,
     Restore: restore_home,
     Clock: _clock,

@@ -55,13 +55,13 @@ class _Target(NamedTuple):
 _Forged = Iterator[tuple[PeerId, MessageType, Struct]]
 
 
-def forge(world: World, action: Forge) -> None:
+def forge(world: World, action: Forge, host: Host) -> None:
     """Keep forging messages about a recent request until `action` ends."""
-    host, traffic = world.hosts.get(action.host), world.hosted_traffic
-    if host is None or world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
+    traffic = world.hosted_traffic
+    if world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
         return
     host.byzantine = True
-    world.later(_EVERY_MS * MILLISECOND, partial(forge, world, action))
+    world.later(_EVERY_MS * MILLISECOND, partial(forge, world, action, host))
     if host.process is None or not traffic.requests:
         return
     rng = world.rng.split(f"forge/{host.name}/{world.now}")

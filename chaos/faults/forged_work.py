@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from chaos.coding.workloads.dialogue import question_of
 from chaos.coding.workloads.output import CODER
-from chaos.faults.network import MILLISECOND
 from chaos.scenarios.actions import Cheat, Trick
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
@@ -32,6 +31,7 @@ from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId
 from wire.rng import Rng
+from wire.time import MILLISECOND
 from wire.types import Channel, MessageType
 
 FORGED = "forged"  # the ID of a task that was never submitted
@@ -55,13 +55,12 @@ def false_result(swarm: str) -> bytes:
     return f'"made up by {swarm}"'.encode()
 
 
-def cheat(world: World, action: Cheat) -> None:
+def cheat(world: World, action: Cheat, host: Host) -> None:
     """Keep forging messages about a recent task until `action` ends."""
-    host = world.hosts.get(action.host)
-    if host is None or host in world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
+    if host in world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
         return
     host.byzantine = True
-    world.later(_EVERY_MS * MILLISECOND, partial(cheat, world, action))
+    world.later(_EVERY_MS * MILLISECOND, partial(cheat, world, action, host))
     if host.process is None or not world.recent_tasks:
         return
     rng = world.rng.split(f"cheat/{host.name}/{world.now}")

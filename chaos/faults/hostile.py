@@ -5,25 +5,23 @@ A host that performs any of these actions stays marked as `byzantine`, even afte
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from copy import copy
-from typing import Any
 
 from chaos.faults.byzantine import ByzantineQueen
 from chaos.faults.forged_work import cheat
-from chaos.faults.network import MILLISECOND, cut
-from chaos.scenarios.actions import Action, Cheat, Cut, Deceive, Lie, Silence, Twin
+from chaos.faults.network import spoil
+from chaos.scenarios.actions import Cheat, Cut, Deceive, Lie, Silence, Twin
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.fleet_world import FleetWorld, member_node
 from chaos.simulator.host import Host
-from chaos.simulator.world import World
+from chaos.simulator.world import Handlers, World
 from consensus.chain import Chain
+from wire.time import MILLISECOND
 
 
-def _twin(world: World, action: Twin) -> None:
-    host = world.hosts.get(action.host)
+def _twin(world: World, action: Twin, host: Host) -> None:
     name = f"{action.host}'"
-    if host is None or name in world.hosts:
+    if name in world.hosts:
         return
     twin = world.add_host(host.home, name)
     twin.disk = SimulatedDisk.from_files(host.disk.image(), twin.disk.rng)
@@ -32,28 +30,23 @@ def _twin(world: World, action: Twin) -> None:
     world.start(twin)
 
 
-def _silence(world: World, action: Silence) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        host.byzantine = True
-        cut(world, Cut(at_ms=0, sources=(action.host,), targets=action.towards, for_ms=action.for_ms, both=False))
+def _silence(world: World, action: Silence, host: Host) -> None:
+    host.byzantine = True
+    spoil(world, Cut(at_ms=0, sources=(action.host,), targets=action.towards, for_ms=action.for_ms, both=False))
 
 
-def _lie(world: World, action: Lie) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        host.byzantine = True
-        world.rules.lies[host.name] = action.rate
+def _lie(world: World, action: Lie, host: Host) -> None:
+    host.byzantine = True
+    world.rules.lies[host.name] = action.rate
 
-        def stop() -> None:
-            world.rules.lies.pop(action.host, None)
+    def stop() -> None:
+        world.rules.lies.pop(action.host, None)
 
-        world.later(action.for_ms * MILLISECOND, stop)
+    world.later(action.for_ms * MILLISECOND, stop)
 
 
-def _deceive(world: World, action: Deceive) -> None:
-    host = world.hosts.get(action.host)
-    if host is None or (isinstance(world, FleetWorld) and member_node(host) is None):
+def _deceive(world: World, action: Deceive, host: Host) -> None:
+    if isinstance(world, FleetWorld) and member_node(host) is None:
         return
     host.byzantine = True
     liar = world.rules.deceivers.get(host.name)
@@ -80,7 +73,7 @@ def _byzantine_queen(world: World, host: Host) -> ByzantineQueen:
     return ByzantineQueen(host.home.swarm, host.home.queen, federation, chain, wall_ms)
 
 
-HOSTILITY: dict[type[Action], Callable[[World, Any], None]] = {
+HOSTILITY: Handlers = {
     Twin: _twin,
     Silence: _silence,
     Lie: _lie,

@@ -1,4 +1,4 @@
-"""Performs the network actions: cuts, stalled links (clogs), degraded links, disconnects and address changes.
+"""Performs the actions on links: cuts, stalled links (clogs) and degraded links.
 
 Cuts and clogs on a link are reference-counted, and each is lifted after its own duration. Once `restore` has healed a
 link, new faults no longer apply to it.
@@ -6,15 +6,14 @@ link, new faults no longer apply to it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, Literal
+from collections.abc import Sequence
+from typing import Literal
 
-from chaos.scenarios.actions import Action, AnyAction, Clog, Cut, Hangup, Link, Roam
+from chaos.scenarios.actions import AnyAction, Clog, Cut, Link
 from chaos.simulator.host import Host
 from chaos.simulator.links import Conditions
 from chaos.simulator.world import World
-
-MILLISECOND = 1_000
+from wire.time import MILLISECOND
 
 _Direction = tuple[Host, Host, Conditions]  # source, target, and the conditions in that direction
 
@@ -29,13 +28,15 @@ def restore(world: World, source: Host, target: Host) -> None:
         world.links.healed(source, target)
 
 
-def cut(world: World, action: Cut) -> None:
-    """Block traffic from the action's source hosts to its target hosts until the action ends."""
-    _close(world, _breakable(world, action.sources, action.targets, action.both), "cuts", action.for_ms)
-
-
-def _clog(world: World, action: Clog) -> None:
-    _close(world, _breakable(world, action.sources, action.targets, both=False), "clogs", action.for_ms)
+def spoil(world: World, action: Cut | Clog | Link) -> None:
+    """Cut, stall or degrade the links from the action's sources to its targets, until the action ends."""
+    match action:
+        case Cut():
+            _close(world, _breakable(world, action.sources, action.targets, action.both), "cuts", action.for_ms)
+        case Clog():
+            _close(world, _breakable(world, action.sources, action.targets, both=False), "clogs", action.for_ms)
+        case Link():
+            _link(world, action)
 
 
 def _close(world: World, directions: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
@@ -87,18 +88,6 @@ def _set(link: Conditions, to: Conditions) -> None:
     link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
 
 
-def _hangup(world: World, action: Hangup) -> None:
-    host, other = world.hosts.get(action.host), world.hosts.get(action.other)
-    if host is not None and other is not None:
-        world.links.hang_up(host, other)
-
-
-def _roam(world: World, action: Roam) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        world.roam(host)
-
-
 def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], both: bool) -> list[_Direction]:
     """Return the links from `sources` to `targets` that faults can still affect.
 
@@ -123,12 +112,3 @@ def sides(action: AnyAction) -> str:
     one_way = isinstance(action, Clog) or (isinstance(action, Cut) and not action.both)
     arrow = "->" if one_way else "|"
     return f"{' '.join(action.sources)} {arrow} {' '.join(action.targets)}"
-
-
-LINK_FAULTS: dict[type[Action], Callable[[World, Any], None]] = {
-    Cut: cut,
-    Clog: _clog,
-    Link: _link,
-    Hangup: _hangup,
-    Roam: _roam,
-}

@@ -8,6 +8,7 @@ from dataclasses import replace
 from chaos.scenarios.actions import Restore
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.federation import PROJECT
+from chaos.simulator.host import Host
 from chaos.simulator.process import STATE
 from chaos.simulator.world import World
 from consensus.certificates import YEAR_MS, make_member_cert
@@ -18,10 +19,8 @@ from wire.keys import SigningKey
 from wire.time import MILLISECOND, SECOND
 
 
-def restore_home(world: World, action: Restore) -> None:
+def restore_home(world: World, action: Restore, host: Host) -> None:
     """Stop the node to export its home now, and replace the home with that archive after `after_ms`."""
-    if (host := world.hosts.get(action.host)) is None:
-        return
     world.stop(host)
     files, archive = host.disk.image(), copy(host.archive)
     world.start(host)

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from copy import copy
-from typing import Protocol
+from typing import Any, Protocol
 
-from chaos.scenarios.actions import AnyAction, Left
+from chaos.scenarios.actions import Action, AnyAction, Left
 from chaos.scenarios.scenario import Scenario
 from chaos.scenarios.summary import Summary
 from chaos.simulator.disk import Crash, SimulatedDisk
@@ -43,6 +43,7 @@ from wire.errors import StoreError
 from wire.frame import code_of
 from wire.ids import PeerId
 from wire.rng import Rng
+from wire.time import MILLISECOND
 from wire.types import MessageType
 
 SECOND = 1_000_000
@@ -264,6 +265,12 @@ class World(Simulation):
             self.summary.did(action)
         self.requests.append((action, host, self.ask(host, operation)))
 
+    def postpone(self, action: AnyAction, why: str, retry: Callable[[], None], every_ms: int, within_ms: int) -> None:
+        """Report that `action` has had no effect so far, and call `retry` soon, until `within_ms` after its time."""
+        self.summary.skip(action, why)
+        if self.now < (action.at_ms + within_ms) * MILLISECOND:
+            self.later(every_ms * MILLISECOND, retry)
+
     # notifying observers
 
     def fallen(self, process: Running, invariant: str) -> None:
@@ -301,3 +308,6 @@ class World(Simulation):
             self.summary.note(swarm, effect.record.kind, effect.record.fields)
         for observer in self.observers:
             observer.releasing(self, process, effect)
+
+
+Handlers = dict[type[Action], Callable[[World, Any, Host], None]]  # each performs an action on its host

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-from chaos.scenarios.actions import Action, AnyAction, Book, Task, Unbook
-from chaos.simulator.world import World
+from chaos.scenarios.actions import AnyAction, Book, Task, Unbook
+from chaos.simulator.host import Host
+from chaos.simulator.world import Handlers, World
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.leases.negotiation.bookings import HeldBookings
 from lending.protocol.commands.task_commands import BookAgents, ReleaseBooking
@@ -45,25 +45,24 @@ def bookings(rng: Rng, hosts: Sequence[str], lenders: Sequence[str], end: int) -
     return [action for action in actions if action.at_ms < end]
 
 
-def _book(world: World, action: Book) -> None:
-    if (host := world.hosts.get(action.host)) is not None:
-        order = BookAgents(
-            type=POOL.type,
-            count=action.count,
-            duration_s=action.for_s,
-            at_ms=host.clocks.wall_ms(world.now) + action.in_ms,
-            within_s=action.within_s,
-            swarm=action.other,
-        )
-        world.ask_for(action, host, order)
+def _book(world: World, action: Book, host: Host) -> None:
+    order = BookAgents(
+        type=POOL.type,
+        count=action.count,
+        duration_s=action.for_s,
+        at_ms=host.clocks.wall_ms(world.now) + action.in_ms,
+        within_s=action.within_s,
+        swarm=action.other,
+    )
+    world.ask_for(action, host, order)
 
 
-def _unbook(world: World, action: Unbook) -> None:
-    if (host := world.hosts.get(action.host)) is not None and host.process is not None:
+def _unbook(world: World, action: Unbook, host: Host) -> None:
+    if host.process is not None:
         if rows := host.process.node.services.find(HeldBookings).rows(host.clocks.monotonic(world.now)):
             world.ask_for(action, host, ReleaseBooking(booking=str(rows[0]["booking"])))
         else:
             world.summary.skip(action, f"{host.name} has no booking")
 
 
-BOOKING: dict[type[Action], Callable[[World, Any], None]] = {Book: _book, Unbook: _unbook}
+BOOKING: Handlers = {Book: _book, Unbook: _unbook}

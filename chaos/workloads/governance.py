@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from msgspec import UNSET
 
 from chaos.checkers import Broken, Violation
 from chaos.checkers.consensus.progress import Progress
-from chaos.scenarios.actions import Action, Decide, Leave, Propose, Vote
-from chaos.simulator.world import SECOND, World
+from chaos.scenarios.actions import Decide, Leave, Propose, Vote
+from chaos.simulator.host import Host
+from chaos.simulator.world import SECOND, Handlers, World
 from consensus.governance.actions import from_full_name
 from mesh.protocol import commands
 
@@ -52,10 +52,9 @@ def routine_proposal(action: Decide) -> Propose:
     )
 
 
-def _propose(world: World, action: Propose) -> None:
-    host = world.hosts.get(action.host)
+def _propose(world: World, action: Propose, host: Host) -> None:
     other = None if action.other is None else world.hosts.get(action.other)
-    if host is None or (other is None and action.other is not None):
+    if other is None and action.other is not None:
         return
     operation = proposal_of(action, partial(_id_of, world))
     if action.action == "admit" and other is not None:
@@ -63,9 +62,8 @@ def _propose(world: World, action: Propose) -> None:
     world.ask_for(action, host, operation)
 
 
-def _vote(world: World, action: Vote) -> None:
-    host = world.hosts.get(action.host)
-    if host is None or host.process is None:
+def _vote(world: World, action: Vote, host: Host) -> None:
+    if host.process is None:
         return
     open_ = host.process.node.context.chain.standing.open.values()
     unvoted = (entry.proposal.id for entry in open_ if host.home.swarm not in entry.ballots)
@@ -76,13 +74,11 @@ def _vote(world: World, action: Vote) -> None:
         world.ask_for(action, host, commands.Vote(proposal=proposal.hex(), choice=action.choice.value))
 
 
-def _leave(world: World, action: Leave) -> None:
-    host = world.hosts.get(action.host)
-    if host is not None:
-        world.ask_for(action, host, commands.Leave())
+def _leave(world: World, action: Leave, host: Host) -> None:
+    world.ask_for(action, host, commands.Leave())
 
 
-def _decide(world: World, action: Decide) -> None:
+def _decide(world: World, action: Decide, host: Host) -> None:
     before, until = world.ledger.chain.standing.history, world.now + action.for_ms * 1_000
     running = [host.process for host in world.hosts.values() if host.process is not None]
 
@@ -92,7 +88,7 @@ def _decide(world: World, action: Decide) -> None:
         is_decided = world.ledger.chain.standing.history != before
         if is_decided:
             return
-        if world.hosts.get(action.host) not in hosts or not world.quorate(hosts):
+        if host not in hosts or not world.quorate(hosts):
             world.summary.skip(action, f"{action.host} is not part of a quorum of running hosts")
             return
         if world.now >= until:
@@ -101,7 +97,7 @@ def _decide(world: World, action: Decide) -> None:
                 Violation(Progress.name, world.now, action.host, f"{names} form a quorum, but decided nothing")
             )
         proposal = proposal_of(routine_proposal(action), partial(_id_of, world))
-        world.ask_for(action, world.hosts[action.host], proposal)
+        world.ask_for(action, host, proposal)
         world.later(_ASK_AGAIN, ask)
 
     ask()
@@ -111,7 +107,7 @@ def _id_of(world: World, host: str) -> str:
     return world.hosts[host].home.swarm.hex()
 
 
-GOVERNANCE_ACTIONS: dict[type[Action], Callable[[World, Any], None]] = {
+GOVERNANCE_ACTIONS: Handlers = {
     Propose: _propose,
     Vote: _vote,
     Leave: _leave,

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 
-from chaos.scenarios.actions import Action, Publish, Subscribe
+from chaos.scenarios.actions import Publish, Subscribe
 from chaos.simulator.host import Host
 from chaos.simulator.subscriber import Subscriber
-from chaos.simulator.world import SECOND, World
+from chaos.simulator.world import SECOND, Handlers, World
 from mesh.protocol.commands import Success
 from mesh.protocol.replication.cursors import Cursor
 from mesh.protocol.replication.publishing import PublishMessages
@@ -22,19 +22,17 @@ _LOOK = SECOND // 20  # the interval at which a subscriber looks for its respons
 _WAIT_S = 3600  # long enough that a missed wake-up shows up as a lost message
 
 
-def _publish(world: World, action: Publish) -> None:
+def _publish(world: World, action: Publish, host: Host) -> None:
     """Publish messages of the form [serial number, padding]."""
-    if (host := world.hosts.get(action.host)) is not None:
-        values = msgspec.json.encode([[world.number(), "x" * action.size] for _ in range(action.count)])
-        world.ask_for(action, host, PublishMessages(topic=action.topic, values=values))
+    values = msgspec.json.encode([[world.number(), "x" * action.size] for _ in range(action.count)])
+    world.ask_for(action, host, PublishMessages(topic=action.topic, values=values))
 
 
-def _subscribe(world: World, action: Subscribe) -> None:
-    if (host := world.hosts.get(action.host)) is not None:
-        cursor = str(Cursor(world.colony.federation))
-        world.subscribers.append(subscriber := Subscriber(host, action.prefix, cursor))
-        world.summary.did(action)
-        _read(world, subscriber, action.pause_ms * 1_000)
+def _subscribe(world: World, action: Subscribe, host: Host) -> None:
+    cursor = str(Cursor(world.colony.federation))
+    world.subscribers.append(subscriber := Subscriber(host, action.prefix, cursor))
+    world.summary.did(action)
+    _read(world, subscriber, action.pause_ms * 1_000)
 
 
 def _read(world: World, subscriber: Subscriber, pause: int) -> None:
@@ -64,4 +62,4 @@ def caught_up(world: World, core: Sequence[Host]) -> bool:
     )
 
 
-MESSAGING: dict[type[Action], Callable[[World, Any], None]] = {Publish: _publish, Subscribe: _subscribe}
+MESSAGING: Handlers = {Publish: _publish, Subscribe: _subscribe}

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from chaos.scenarios.actions import Action, Refund, Refusal, Refuse, Shuffle
+from chaos.scenarios.actions import Refund, Refusal, Refuse, Shuffle
 from chaos.simulator.customers import row_in
 from chaos.simulator.host import Host
-from chaos.simulator.world import World
+from chaos.simulator.world import Handlers, World
 from chaos.workloads.refunds import FLEET, FRAUD, NOTE, REFUND, Removal, Ticket
 from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.mailbox.operations import TaskSend
@@ -188,13 +188,12 @@ def serve_questions(world: World) -> None:
                 world.ask(host, TaskAnswer(task=question.task, id=question.id, value=answer_of("staff", swarm)))
 
 
-def _refund(world: World, action: Refund) -> None:
-    if action.host in world.hosts:
-        _User(world, action).poll()
+def _refund(world: World, action: Refund, host: Host) -> None:
+    _User(world, action).poll()
 
 
-def _refuse(world: World, action: Refuse) -> None:
-    if (host := world.hosts.get(action.host)) is None or host.process is None or host not in _running(world):
+def _refuse(world: World, action: Refuse, host: Host) -> None:
+    if host.process is None or host not in _running(world):
         return
     process = host.process
     if action.reason is Refusal.DRAIN:
@@ -219,9 +218,9 @@ def _end_drain(world: World, host: Host, request: int) -> None:
         world.later(SECOND, partial(_end_drain, world, host, world.ask(host, Drain(undo=True))))
 
 
-def _shuffle(world: World, action: Shuffle) -> None:
+def _shuffle(world: World, action: Shuffle, host: Host) -> None:
     until = min(world.now + action.for_ms * MILLISECOND, world.scenario.faults_s * SECOND)
     world.hosted_traffic.shuffled[action.host] = action.rate, until
 
 
-REFUNDING: dict[type[Action], Callable[[World, Any], None]] = {Refund: _refund, Refuse: _refuse, Shuffle: _shuffle}
+REFUNDING: Handlers = {Refund: _refund, Refuse: _refuse, Shuffle: _shuffle}

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import msgspec
 
 from chaos.coding.workloads.output import CODER
-from chaos.faults.network import MILLISECOND
-from chaos.scenarios.actions import Action, Cancel, MoveConversations, Say, Turn
+from chaos.scenarios.actions import Cancel, MoveConversations, Say, Turn
 from chaos.simulator.host import Host
-from chaos.simulator.world import World
+from chaos.simulator.world import Handlers, World
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit
@@ -34,10 +31,7 @@ def _last_turn(host: Host, conversation: str) -> Task | None:
     )
 
 
-def _turn(world: World, action: Turn) -> None:
-    host = world.hosts.get(action.host)
-    if host is None:
-        return
+def _turn(world: World, action: Turn, host: Host) -> None:
     last = _last_turn(host, action.conversation)
     if last is None or last.ended:
         inherits = action.inherits and last is not None
@@ -56,9 +50,8 @@ def _turn(world: World, action: Turn) -> None:
         )
         world.ask_for(action, host, submit)
         return
-    world.summary.skip(action, "the previous turn did not finish")
-    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
-        world.later(_LOOK_MS * MILLISECOND, partial(_turn, world, action))
+    retry = partial(_turn, world, action, host)
+    world.postpone(action, "the previous turn did not finish", retry, _LOOK_MS, _PATIENCE_MS)
 
 
 def sayings_in(text: str) -> list[str]:
@@ -68,9 +61,8 @@ def sayings_in(text: str) -> list[str]:
     return re.findall(r"<said \S+>", text)
 
 
-def _say(world: World, action: Say) -> None:
-    host = world.hosts.get(action.host)
-    if host is None or host.process is None:
+def _say(world: World, action: Say, host: Host) -> None:
+    if host.process is None:
         return
     if (last := _last_turn(host, action.conversation)) is None:
         world.summary.skip(action, _NO_TURN)
@@ -82,9 +74,8 @@ def _say(world: World, action: Say) -> None:
         world.ask_for(action, host, TaskAnswer(task=last.id, text=text))
 
 
-def _cancel(world: World, action: Cancel) -> None:
-    host = world.hosts.get(action.host)
-    if host is None or host.process is None:
+def _cancel(world: World, action: Cancel, host: Host) -> None:
+    if host.process is None:
         return
     if (last := _last_turn(host, action.conversation)) is None:
         world.summary.skip(action, _NO_TURN)
@@ -92,13 +83,12 @@ def _cancel(world: World, action: Cancel) -> None:
         world.ask_for(action, host, TaskStop(task=last.id))
 
 
-def _move(world: World, action: MoveConversations) -> None:
-    if (host := world.hosts.get(action.host)) is not None:
-        for agent in CODER.agents():
-            world.ask_for(action, host, MoveAgent(agent=agent))
+def _move(world: World, action: MoveConversations, host: Host) -> None:
+    for agent in CODER.agents():
+        world.ask_for(action, host, MoveAgent(agent=agent))
 
 
-CONVERSING: dict[type[Action], Callable[[World, Any], None]] = {
+CONVERSING: Handlers = {
     Turn: _turn,
     Say: _say,
     Cancel: _cancel,

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
 from chaos.coding.workloads.output import MAINTAINER
-from chaos.faults.network import MILLISECOND
-from chaos.scenarios.actions import Action, Amend, AnyAction, Judge, Step, Verdict
+from chaos.scenarios.actions import Amend, AnyAction, Judge, Step, Verdict
 from chaos.simulator.host import Host
-from chaos.simulator.world import World
+from chaos.simulator.world import Handlers, World
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
@@ -23,6 +21,7 @@ from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmi
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import Operation
 from wire.rng import Rng
+from wire.time import MILLISECOND
 
 MOST_STEPS = 6
 CHANGES = 0.6  # the share of steps that change an owner's project
@@ -76,21 +75,20 @@ def _task_of(host: Host, step: str) -> Task | None:
     return None if host.process is None else host.process.node.services.find(TaskStore).with_key(f"step/{step}")
 
 
-def _step(world: World, action: Step) -> None:
-    if (host := world.hosts.get(action.host)) is not None:
-        submit = TaskSubmit(
-            type=POOL.type if action.other is None else MAINTAINER.type,
-            swarm=action.other,
-            data=action.name.encode(),
-            key=f"step/{action.name}",
-            max_tokens=action.max_tokens,
-            after=tuple(task.id for name in action.after if (task := _task_of(host, name))),
-        )
-        world.ask_for(action, host, submit)
+def _step(world: World, action: Step, host: Host) -> None:
+    submit = TaskSubmit(
+        type=POOL.type if action.other is None else MAINTAINER.type,
+        swarm=action.other,
+        data=action.name.encode(),
+        key=f"step/{action.name}",
+        max_tokens=action.max_tokens,
+        after=tuple(task.id for name in action.after if (task := _task_of(host, name))),
+    )
+    world.ask_for(action, host, submit)
 
 
-def _amend(world: World, action: Amend) -> None:
-    if (host := world.hosts.get(action.host)) is None or host.process is None:
+def _amend(world: World, action: Amend, host: Host) -> None:
+    if host.process is None:
         return
     if (task := _task_of(host, action.name)) is None:
         world.summary.skip(action, f"{host.name} has no step {action.name}")
@@ -99,18 +97,15 @@ def _amend(world: World, action: Amend) -> None:
         world.ask_for(action, host, TaskSay(task=task.id, text=text, key=text))
 
 
-def _judge(world: World, action: Judge) -> None:
-    if (host := world.hosts.get(action.host)) is None:
-        return
+def _judge(world: World, action: Judge, host: Host) -> None:
     review = next((review for review in reviews_of(host) if review.state is ReviewState.WAITING), None)
     if review is not None:
         ask = {Verdict.ACCEPT: AcceptReview, Verdict.REJECT: RejectReview, Verdict.SEND_BACK: SendReviewBack}
         verdict = ask[action.verdict](review=review.id.hex(), comment=f"{action.verdict} at {action.at_ms}")
         _decide(world, action, host, verdict, review)
         return
-    world.summary.skip(action, f"no change is waiting for review on {host.name}")
-    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
-        world.later(_LOOK_MS * MILLISECOND, partial(_judge, world, action))
+    retry = partial(_judge, world, action, host)
+    world.postpone(action, f"no change is waiting for review on {host.name}", retry, _LOOK_MS, _PATIENCE_MS)
 
 
 def _decide(world: World, action: Judge, owner: Host, verdict: Operation, review: Review) -> None:
@@ -132,4 +127,4 @@ def _decide(world: World, action: Judge, owner: Host, verdict: Operation, review
     world.later(max(0, -action.cancel_ms) * MILLISECOND, partial(ask, owner, verdict))
 
 
-REVIEWING: dict[type[Action], Callable[[World, Any], None]] = {Step: _step, Amend: _amend, Judge: _judge}
+REVIEWING: Handlers = {Step: _step, Amend: _amend, Judge: _judge}
