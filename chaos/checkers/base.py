@@ -19,6 +19,7 @@ from mesh.protocol.effects import Effect, Persist
 from mesh.protocol.events import InEvent
 
 T = TypeVar("T")
+Findings = Iterator[str] | None  # a hook that only takes notes returns None
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,33 +67,26 @@ class Checker:
     judges: ClassVar[tuple[type[Effect], ...]] = ()  # the effect types passed to `releasing`
     words: ClassVar[frozenset[int] | None] = None  # the message types of Send passed to `releasing`; None: all
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Findings:
         """Called after `process` has handled `event`."""
-        return iter(())
 
-    def grew(self, world: World, process: Running) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Findings:
         """Called when the chain of `process` has a new head block, and when the process is first observed."""
-        return iter(())
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Findings:
         """Called before a user's request is sent to `process`."""
-        return iter(())
 
-    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Findings:
         """Called after the replicated state of `process` has changed. `rows` are the changed rows."""
-        return iter(())
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Findings:
         """Called after `record` has become durable."""
-        return iter(())
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Findings:
         """Called before `process` carries out an effect, such as sending a message.
 
         This hook is called only for the effect types listed in the checker's `judges` attribute.
         """
-        return iter(())
 
-    def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
+    def ended(self, world: World, core: Sequence[Host]) -> Findings:
         """Called at the end of the liveness phase, after the core (the healed hosts) has had time to converge."""
-        return iter(())

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NoReturn, get_args
 
-from chaos.checkers.base import Checker, PerProcess, Violation
+from chaos.checkers.base import Checker, Findings, PerProcess, Violation
 from chaos.simulator.host import Host, Running
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import World
@@ -71,7 +71,7 @@ class Panel:
         context, look = process.node.context, self._last_seen.of(process)
         for checker in self._stepped[world.scenario.govern]:
             if look.steps % checker.every == 0:
-                for what in checker.stepped(world, process, event):
+                for what in checker.stepped(world, process, event) or ():
                     self._broken(world, process.host.name, checker.name, what)
         look.steps += 1
         if look.chain != context.chain.head_hash:
@@ -91,7 +91,7 @@ class Panel:
 
     def persisted(self, world: World, process: Running, record: Persist) -> None:
         for checker in self._persisted:
-            for what in checker.persisted(world, process, record):
+            for what in checker.persisted(world, process, record) or ():
                 self._broken(world, process.host.name, checker.name, what)
 
     def releasing(self, world: World, process: Running, effect: Effect) -> None:
@@ -100,7 +100,7 @@ class Panel:
         else:
             judges = self._judges[type(effect)]
         for checker in judges:
-            for what in checker.releasing(world, process, effect):
+            for what in checker.releasing(world, process, effect) or ():
                 self._broken(world, process.host.name, checker.name, what)
 
     def fallen(self, world: World, process: Running, invariant: str) -> None:
@@ -114,8 +114,8 @@ class Panel:
         """Return the checkers that override `method`, so that each step can skip those that do not."""
         return tuple(c for c in self.checkers if getattr(type(c), method) is not getattr(Checker, method))
 
-    def _judge(self, world: World, host: str, checker: Checker, found: Iterator[str]) -> None:
-        for what in found:
+    def _judge(self, world: World, host: str, checker: Checker, found: Findings) -> None:
+        for what in found or ():
             self._broken(world, host, checker.name, what)
 
     def _broken(self, world: World, host: str, checker: str, what: str) -> NoReturn:

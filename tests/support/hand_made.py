@@ -207,7 +207,7 @@ class CheckerHarness:
     def play(self, *trace: Happening) -> list[str]:
         """Play a trace in order. Return all findings so far."""
         for happening in trace:
-            self.said += happening.shown(self)
+            self.said += happening.shown(self) or ()
         return self.said
 
 
@@ -290,8 +290,8 @@ class Steps:
         for name, value in self.chain.items():
             setattr(actor.chain, name, value)
         process = harness.process(self.host)
-        yield from harness.checker.grew(harness.world, process)
-        yield from harness.checker.stepped(harness.world, process, WallClock(ms=0))
+        yield from harness.checker.grew(harness.world, process) or ()
+        yield from harness.checker.stepped(harness.world, process, WallClock(ms=0)) or ()
 
 
 class Is:

@@ -41,12 +41,11 @@ class Convicted(Checker):
                 if world.owner(member.swarm).honest:
                     yield f"honest member {member.name} is quarantined"
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Trace) and effect.record.kind is TraceKind.EQUIVOCATION and process.host.honest:
             culprit = str(effect.record.fields["swarm"])
             if not _in_quarantine(process, culprit):
                 self._evidence.setdefault(culprit, {})[process.host.name] = None
-        return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         names = {host.name for host in core if host.boots == 1}

@@ -40,20 +40,18 @@ class MinorityRefuses(Checker):
         self._alone: PerProcess[dict[int, str]] = PerProcess(dict)  # requests that have had no quorum so far
         self._any = False  # True once `_alone` got an entry; most runs have none
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         if isinstance(event, MessageReceived):
             self._heard.of(process)[event.peer] = process.host.clocks.monotonic(world.now)
         alone = self._alone.of(process) if self._any else None
         if alone and not self._lacks(world, process):
             alone.clear()
-        return iter(())
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         is_kept = isinstance(operation, Vote) and operation.keep
         if isinstance(operation, _PROMISES) and not is_kept and self._lacks(world, process):
             self._alone.of(process)[request] = type(operation).__name__.lower()
             self._any = True
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         what = self._alone.of(process).pop(effect.request_id, None) if isinstance(effect, Reply) else None

@@ -64,14 +64,12 @@ class Progress(Checker):
         self._is_waiting = False
         self._late = 0
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, Propose):
             self._deadline = max(self._deadline, world.now + operation.deadline_s * SECOND)
-        return iter(())
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         self._patience.kept(process, record)
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not isinstance(effect, Trace) or effect.record.kind is not TraceKind.CONSENSUS:
@@ -88,14 +86,13 @@ class Progress(Checker):
                 " last decision"
             )
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         if world.core and world.scenario.govern:
             was_waiting, self._is_waiting = self._is_waiting, not calm(world, world.core)
             if self._is_waiting and not was_waiting:  # nodes also submit later, as when a backup becomes eligible
                 self._limit = max(world.now, self._deadline) + self._patience.longest(world, world.core) + _SLACK
             if self._is_waiting:
                 self._late = max(self._late, world.now - self._limit)
-        return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         if not calm(world, core):

@@ -60,11 +60,10 @@ class ViewChangeSafety(Checker):
         self._begun: dict[tuple[int, int], list[_ViewStart]] = {}
         self._read: dict[bytes, None] = {}
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         said = sent_statement(effect)
         if said is not None and said.kind is MessageType.NEW_VIEW:
             self._shown(world, process, said)
-        return iter(())
 
     def _shown(self, world: World, process: Running, said: Statement) -> None:
         if said.body not in self._read:

@@ -101,9 +101,8 @@ class Succession(Checker):
         self._patience = Patience()
         self._since: dict[SwarmId, tuple[int, int]] = {}
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         self._patience.kept(process, record)
-        return iter(())
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         return self._judge(world, world.core) if world.core and world.scenario.backups else iter(())

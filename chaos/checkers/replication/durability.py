@@ -77,26 +77,20 @@ class DurableFirst(Checker):
         self._durable: dict[Author, int] = {}
         self._met: dict[str, Running] = {}  # by host
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         self._meet(process)
         if record.kind is RecordKind.BATCH:
             header = parse(record.body).signed.header
             author = process.node.context.me.author
             if (header.swarm, header.term) == (author.swarm, author.term):
                 self._durable[author] = max(self._durable.get(author, 0), header.seq)
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         self._meet(process)
-        if not isinstance(effect, Send | Publish):
-            return iter(())
-        claims = _CLAIMS.get(code_of(effect.message))
-        if claims is None:
-            return iter(())
-        return self._overtaking(process.node.context.me.author, claims(unpack_message(effect.message)[1]))
-
-    def _overtaking(self, author: Author, claims: Iterable[_Claim]) -> Iterator[str]:
-        for claim in claims:
+        if not isinstance(effect, Send | Publish) or (claims := _CLAIMS.get(code_of(effect.message))) is None:
+            return
+        author = process.node.context.me.author
+        for claim in claims(unpack_message(effect.message)[1]):
             mine = (claim.swarm, claim.term) == (author.swarm, author.term)
             if mine and claim.seq > self._durable.get(author, 0):
                 yield f"batch {claim.seq} was sent before it was durable"
@@ -122,13 +116,12 @@ class Acknowledged(Checker):
         self._written: dict[_Place, tuple[int, int]] = {}  # the (term, seq) of the last acknowledged write
         self._unanswered: dict[_Place, dict[int, None]] = {}  # the writes whose outcome is unknown
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, MemoryPut | MemoryRemove):
             self._asked.of(process)[request] = operation
             self._unanswered.setdefault((process.host.name, operation.key), {})[request] = None
-        return iter(())
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Reply):
             operation = self._asked.of(process).pop(effect.request_id, None)
             if operation is not None:
@@ -138,7 +131,6 @@ class Acknowledged(Checker):
                 if isinstance(outcome, Success) and {"term", "seq"} <= set(outcome.result):
                     term, seq = outcome.result["term"], outcome.result["seq"]
                     self._written[process.host.name, operation.key] = int(str(term)), int(str(seq))
-        return iter(())
 
     def _answered(self, process: Running, request: int, operation: MemoryPut | MemoryRemove, done: bool) -> None:
         place = (process.host.name, operation.key)

@@ -62,24 +62,20 @@ class DurableAcks(Checker):
     def __init__(self) -> None:
         self._ends: dict[str, dict[Author, _End]] = {}  # by host
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         if record.kind is RecordKind.BATCH:
             self._holds(process, parse(record.body).signed)
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Send):
-            words = _WORDS.get(code_of(effect.message))
-            return (
-                iter(()) if words is None else self._judged(world, process, words(unpack_message(effect.message)[1]))
-            )
-        if isinstance(effect, SaveFile):
+            if words := _WORDS.get(code_of(effect.message)):
+                yield from self._judged(world, process, words(unpack_message(effect.message)[1]))
+        elif isinstance(effect, SaveFile):
             if effect.name.startswith(_OWNER_LOG):
                 self._installs(process, effect.data)
         else:
             rows = process.node.context.replica.heads()
             self._ends[process.host.name] = {row.author: _End(row.seq, row.hash) for row in rows}
-        return iter(())
 
     def _judged(self, world: World, process: Running, rows: Iterable[HeldRow]) -> Iterator[str]:
         ends = self._ends.get(process.host.name, {})

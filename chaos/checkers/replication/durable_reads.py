@@ -49,13 +49,12 @@ class DurableReads(Checker):
             if name.endswith(_NEEDED):
                 yield f"the node started from data that is not durable: {name}"
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         if record.kind is RecordKind.BATCH:
             signed = parse(record.body).signed
             author, seq = process.node.context.me.author, signed.header.seq
             if signed.author == author and self._sees(author, seq, signed.hash) and process.in_doubt:
                 self._in_doubt.setdefault(process.host.name, []).append(seq)
-        return iter(())
 
     def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         signed = self._in_doubt.pop(process.host.name, [])

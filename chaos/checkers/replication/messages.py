@@ -44,22 +44,20 @@ class Delivered(Checker):
         self._topics: dict[int, str] = {}
         self._sent: dict[bytes, list[_Sent]] = {}
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, PublishMessages):
             sizes = {value[0]: len(msgspec.json.encode(value)) for value in msgspec.json.decode(operation.values)}
             self._sizes.setdefault(process.host.home.swarm, {}).update(sizes)
             self._topics.update(dict.fromkeys(sizes, operation.topic))
             self._asked.of(process)[request] = operation.topic, list(sizes)
-        return iter(())
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Reply) and (asked := self._asked.of(process).pop(effect.request_id, None)):
             context = process.node.context
             if isinstance(effect.at(process.host.clocks.monotonic(world.now)), Success):
                 seq = context.replica.logs[context.me.author].seq
                 sent = [_Sent(context.me.term, serial, seq, asked[0]) for serial in asked[1]]
                 self._sent.setdefault(context.me.swarm, []).extend(sent)
-        return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for swarm in self._sizes:

@@ -37,12 +37,11 @@ class Lent(Checker):
         self._busy: PerProcess[dict[str, str]] = PerProcess(dict)  # agent: run
         self._granted: dict[tuple[str, str], str] = {}  # by (task, effect key): the run and host that got the grant
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         if isinstance(event, Notice) and isinstance(event.body, RunEnded):
             busy, ended = self._busy.of(process), event.body.run
             for agent in [agent for agent, run in busy.items() if run == ended]:
                 del busy[agent]
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:
@@ -173,13 +172,12 @@ class Finished(Checker):
     def __init__(self) -> None:
         self._accepted: dict[str, Host] = {}
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Reply) and isinstance(effect.outcome, Success):
             batch = effect.outcome.result.get("tasks")
             for row in batch if isinstance(batch, list) else [effect.outcome.result]:
                 if "revision" in row:
                     self._accepted.setdefault(str(row["id"]), process.host)
-        return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host, task in unfinished(world, core):

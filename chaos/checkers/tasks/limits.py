@@ -34,12 +34,11 @@ class Confined(Checker):
         self._permitted: dict[str, set[str]] = {}  # by task. Empty: any swarm
         self._askable: dict[str, set[str]] = {}  # by task
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, TaskSubmit) and operation.key:
             self._named[process.host.name, operation.key] = {*operation.swarms, *filter(None, [operation.swarm])}
-        return iter(())
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         if record.kind is RecordKind.TASK and (world.scenario.coders or world.scenario.owners):
             task = cbor.decode_as(record.body, Task)
             inherited = self._permitted.get(task.continues or task.parent, set())
@@ -47,7 +46,6 @@ class Confined(Checker):
                 inherited = self._askable.get(task.parent, set())
             self._askable.setdefault(task.id, {name.partition("/")[0] for name in task.ask})
             self._permitted.setdefault(task.id, self._named.get((process.host.name, task.key)) or inherited)
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:

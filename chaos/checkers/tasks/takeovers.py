@@ -60,9 +60,8 @@ class Inherited(Checker):
             if before != effect.run and effect.key != HOSTED_CHOICE and context.queen and is_sound(world, host):
                 yield f"the node granted {effect.key!r} to {effect.run}, although it had recorded a grant to {before}"
 
-    def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: AnyEffect) -> None:
         self._read_copy(process)  # a crash may have left a partially stored copy
-        return iter(())
 
     def _read_copy(self, process: Running) -> None:
         if process.node.context.backup() is not None:
@@ -98,10 +97,9 @@ class Survives(Checker):
         self._messages: dict[tuple[bytes, str, str], None] = {}  # the swarm, the task's ID and the message's key
         self._terms: dict[bytes, int] = {}  # the latest that was checked
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if process.host.swarm_name in world.scenario.backups and isinstance(operation, _ACKNOWLEDGED):
             self._asked.of(process)[request] = operation
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:
         swarm = process.host.home.swarm

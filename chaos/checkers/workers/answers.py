@@ -33,10 +33,9 @@ class AnswersFinal(Checker):
         self._given: PerProcess[dict[int, TaskAnswer]] = PerProcess(dict)  # by request
         self._outcomes: dict[str, tuple[Host, str]] = {}  # by task: its borrower, and the first outcome seen
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, TaskAnswer) and operation.value:
             self._given.of(process)[request] = operation
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:

@@ -36,14 +36,13 @@ class NothingExpiresEarly(Checker):
         self._wrong_at: dict[str, int] = {}  # by host: when its clock was last wrong
         self._is_excused = False
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         if not self._is_excused and process.host.clocks.is_wrong(world.now):
             self._wrong_at[process.host.name] = world.now
             wrong = sum(world.now < at + _REMEMBERED for at in self._wrong_at.values())
             node = member_node(process.host)
             voters = len(node.context.chain.validators()) if node else world.scenario.expect
             self._is_excused = wrong > voters // 2
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:

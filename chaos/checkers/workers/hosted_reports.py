@@ -34,13 +34,12 @@ class TruthfulReports(Checker):
         self._finished: set[str] = set()  # the tasks whose started task has succeeded
         self._had_finished: dict[str, bool] = {}  # by succeeded task: whether its started task had, by then
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         if record.kind is RecordKind.TASK and (task := cbor.decode_as(record.body, Task)).state is TaskState.DONE:
             if task.type == FRAUD.type:
                 self._finished.add(task.started_by)
             else:
                 self._had_finished.setdefault(task.id, task.id in self._finished)
-        return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for ticket, story in world.refunds.stories.items():

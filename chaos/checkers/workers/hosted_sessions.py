@@ -31,13 +31,12 @@ class ErasedOnRemoval(Checker):
         self._succeeded: dict[str, int] = {}  # the time, by task
         self._used: set[tuple[str, Removal]] = set()  # the removals that an owner can no longer apply
 
-    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         if record.kind is RecordKind.TASK and self._turns:
             task = cbor.decode_as(record.body, Task)
             if task.state is TaskState.DONE and (turn := self._turns.pop(task.id, None)):
                 self._states[turn.owner, turn.ticket.caller, turn.session] = [*turn.state, task.id]
                 self._succeeded[task.id] = world.now
-        return iter(())
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         for turn in world.refunds.turns[self._checked :]:

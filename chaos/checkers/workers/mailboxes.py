@@ -45,12 +45,11 @@ class ReceivedOnce(Checker):
         self._sent: PerProcess[dict[int, TaskSend]] = PerProcess(dict)  # by request
         self._mailboxes: dict[str, _Mailbox] = {}  # by task
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, TaskSend) and not world.scenario.hosted:  # see `hosted_reports.py`
             self._sent.of(process)[request] = operation
             mailbox = self._mailboxes.setdefault(operation.task, _Mailbox(process.host))
             mailbox.after.setdefault(operation.value, list(mailbox.acknowledged))
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:

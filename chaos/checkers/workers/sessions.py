@@ -54,7 +54,7 @@ class SessionsOrdered(Checker):
         self._asked: dict[int, tuple[_Session, str]] = {}  # by request, with its key
         self._read: dict[str, list[list[str]]] = {}  # by task: the state that each attempt has read
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         submit = operation.operation if isinstance(operation, Shared) else operation
         if isinstance(submit, TaskSubmit) and submit.session and submit.key and submit.type == POOL.type:
             session = self._sessions.setdefault(
@@ -62,9 +62,8 @@ class SessionsOrdered(Checker):
             )
             session.after.setdefault(submit.key, list(session.acknowledged.values()))
             self._asked[request] = session, submit.key
-        return iter(())
 
-    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         match effect:
             case Reply(request_id=request, outcome=Success() as reply) if request in self._asked:
                 session, key = self._asked.pop(request)
@@ -72,7 +71,6 @@ class SessionsOrdered(Checker):
             case Instruct(order=AnswerStep(run=run, result=StepResult(kind="session", value=state))):
                 if process.host.honest:
                     self._read.setdefault(task_in(run), []).append(tasks_in(state))
-        return iter(())
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if not self._sessions or (store := store_of(process, bool(world.scenario.shared_per_minute))) is None:

@@ -44,13 +44,12 @@ class OneTaskPerKey(Checker):
         self._outcomes: dict[str, tuple[object, ...]] = {}  # by key
         self._asked: dict[int, tuple[str, bool]] = {}  # by request: the key, and whether it had been seen to end
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         match operation:
             case Shared(operation=TaskSubmit(key=str(key))):
                 self._asked[request] = key, key in self._outcomes
             case Shared(operation=TaskShow(task=task)) if task in self._keys:
                 self._asked[request] = self._keys[task], self._keys[task] in self._outcomes
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not isinstance(effect, Reply) or effect.request_id not in self._asked:

@@ -30,11 +30,10 @@ class StepsKept(Checker):
         # By host, run and call: an unanswered request, and whether its step was already stored when it was sent.
         self._asked: dict[tuple[str, str, int], tuple[StepAsked, bool]] = {}
 
-    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         if type(event) is Notice and type(asked := event.body) is StepAsked and asked.name != SESSION_STATE:
             was_stored = (task_in(asked.run), asked.name) in self._stored
             self._asked[process.host.name, asked.run, asked.call] = asked, was_stored
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         answer = effect.order if isinstance(effect, Instruct) else None

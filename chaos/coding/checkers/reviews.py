@@ -60,12 +60,11 @@ class Reviewed(Checker):
         self._ended = Journals()  # the first record in which each task had ended
         self._given: dict[str, list[str]] = {}  # the turns whose outcomes each task got
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         if isinstance(operation, AcceptReview | RejectReview | SendReviewBack):
             for review in reviews_of(process.host):
                 if review.id.hex() == operation.review:
                     self._asked[operation.review, type(operation)] = review.draft.changes
-        return iter(())
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if not (world.scenario.owners and honest(process.host)):

@@ -36,11 +36,10 @@ class Heard(Continued):
         self._durable: set[str] = set()
         self._prompts: dict[str, list[str]] = {}  # by task: the steering messages in its prompt
 
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         self._asked.pop((process.host.name, request), None)
         if isinstance(operation, TaskSay | TaskAnswer) and operation.text:
             self._asked[process.host.name, request] = operation.text
-        return iter(())
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if (world.scenario.coders or world.scenario.owners) and record.kind is RecordKind.TASK:
