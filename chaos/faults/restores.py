@@ -7,11 +7,10 @@ from dataclasses import replace
 
 from chaos.scenarios.actions import Restore
 from chaos.simulator.disk import SimulatedDisk
-from chaos.simulator.federation import PROJECT
 from chaos.simulator.host import Host
 from chaos.simulator.process import STATE
 from chaos.simulator.world import World
-from consensus.certificates import YEAR_MS, make_member_cert
+from consensus.certificates import YEAR_MS
 from mesh.protocol.effects import RecordKind
 from mesh.storage.store import Record, Store
 from wire import cbor
@@ -34,19 +33,9 @@ def restore_home(world: World, action: Restore, host: Host) -> None:
         store, found = Store.open(STATE, host.disk, expected=True)
         store.append([Record(RecordKind.RESTORED, cbor.encode(True))])
         store.close(found.clean_body if found.clean else None)
-        home, term = host.home, host.home.term + 1
+        term, ends_ms = host.home.term + 1, host.clocks.wall_ms(world.now) + YEAR_MS
         queen = SigningKey(world.rng.split(f"{host.name}/queen/{term}").bytes(32))
-        certificate = make_member_cert(
-            federation=world.colony.federation,
-            name=home.name,
-            project=PROJECT,
-            root=home.root,
-            term=term,
-            queen_key=queen.public,
-            peer=home.peer,
-            not_after_ms=host.clocks.wall_ms(world.now) + YEAR_MS,
-        )
-        host.home = replace(home, queen=queen, certificate=certificate, term=term)
+        host.home = replace(host.home, queen=queen, term=term).certify(world.colony.federation, ends_ms)
         world.start(host)
 
     world.later(action.after_ms * MILLISECOND, restore)

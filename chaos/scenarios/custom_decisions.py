@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from chaos.scenarios.actions import AnyAction, Ballot, Detail, Propose, Vote
 from chaos.scenarios.generator import generate
-from chaos.scenarios.scenario import Policy, Scenario
+from chaos.scenarios.scenario import Policy, Scenario, in_order
 from consensus.governance.state import CUSTOM_ACTIONS
 from wire.rng import Rng
 
@@ -31,8 +31,7 @@ def decisions(seed: int, swarms: int, faults_s: int) -> Scenario:
         details: dict[str, Detail] = {"version": f"v{second}"}
         actions.append(Propose(at_ms=at, host=host, action="custom:deploy", details=details, deadline_s=deadline_s))
         actions += [Vote(at_ms=at + rng.randbelow(1_000), host=one, choice=rng.choice(_CHOICES)) for one in hosts]
-    actions.sort(key=lambda action: action.at_ms)
     policy = Policy.APPROVE if drawn.policy is Policy.APPROVE else Policy.OPERATORS  # no queen rejects the rules
     return replace(
-        drawn, name=NAME, faults_s=CALM_S + drawn.faults_s, handover=False, policy=policy, actions=tuple(actions)
+        drawn, name=NAME, faults_s=CALM_S + drawn.faults_s, handover=False, policy=policy, actions=in_order(actions)
     )

@@ -8,7 +8,7 @@ machines are started with `--expect N`, and the scenario also wipes disks. In th
 from __future__ import annotations
 
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Disk, DiskFault, Left, Link, Start
-from chaos.scenarios.scenario import Scenario
+from chaos.scenarios.scenario import Scenario, in_order
 from wire.rng import Rng
 
 NAME = "founding"
@@ -49,7 +49,7 @@ def founding(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         expect=expect,
         founders=founders,
         agents=everyone,
-        actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
+        actions=in_order(actions),
     )
 
 

@@ -51,7 +51,7 @@ from chaos.scenarios.actions import (
 )
 from chaos.scenarios.fault_schedule import lies, moments, restarts, successions, work_in_flight
 from chaos.scenarios.governance_schedule import GovernanceFields, governance_fields, motions
-from chaos.scenarios.scenario import COST, Scenario, spares_of
+from chaos.scenarios.scenario import COST, Scenario, in_order, spares_of
 from chaos.workloads.bookings import bookings
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
@@ -204,15 +204,15 @@ def generate(
         owners=owners,
         closed=closed,
         relay=bool(closed) and Rng(seed).split("relay").random() < WITH_RELAY,
-        actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
+        actions=in_order(actions),
         **fields,
     )
 
 
-def with_answers(scenario: Scenario) -> Scenario:
-    """Extend a generated scenario, which must have agents, with tasks that call `task.ask`."""
-    rng = Rng(scenario.seed).split("answers")
-    asks = [
+def with_answers(seed: int, swarms: int, faults_s: int) -> Scenario:
+    """Return the seed's random scenario, with tasks that call `task.ask`."""
+    scenario, rng = generate(seed, swarms, faults_s=faults_s, agents=True), Rng(seed).split("answers")
+    return scenario.with_actions(
         Ask(
             at_ms=rng.randbelow(scenario.faults_s * 1_000),
             host=rng.choice(list(scenario.hosts)),
@@ -220,14 +220,13 @@ def with_answers(scenario: Scenario) -> Scenario:
             timeout_ms=1 + rng.randbelow(15_000),
         )
         for _ in range(scenario.faults_s // 2)
-    ]
-    return replace(scenario, actions=tuple(sorted([*scenario.actions, *asks], key=lambda action: action.at_ms)))
+    )
 
 
-def with_mailboxes(scenario: Scenario) -> Scenario:
-    """Extend a generated scenario, which must have agents, with tasks that call `task.receive`."""
-    rng = Rng(scenario.seed).split("mailboxes")
-    sends = [
+def with_mailboxes(seed: int, swarms: int, faults_s: int) -> Scenario:
+    """Return the seed's random scenario, with tasks that call `task.receive`."""
+    scenario, rng = generate(seed, swarms, faults_s=faults_s, agents=True), Rng(seed).split("mailboxes")
+    return scenario.with_actions(
         Send(
             at_ms=rng.randbelow(scenario.faults_s * 1_000),
             host=rng.choice(list(scenario.hosts)),
@@ -236,15 +235,12 @@ def with_mailboxes(scenario: Scenario) -> Scenario:
             listens_ms=1 + rng.randbelow(20_000),
         )
         for _ in range(scenario.faults_s // 3)
-    ]
-    return replace(scenario, actions=tuple(sorted([*scenario.actions, *sends], key=lambda action: action.at_ms)))
+    )
 
 
-def with_questions(scenario: Scenario) -> Scenario:
-    """Extend a generated scenario with projects, and with conversations whose agents send questions to the projects.
-
-    The scenario must have agents.
-    """
+def with_questions(seed: int, swarms: int, faults_s: int) -> Scenario:
+    """Return the seed's random scenario, with projects, and conversations whose agents send questions to them."""
+    scenario = generate(seed, swarms, faults_s=faults_s, agents=True)
     rng, hosts = Rng(scenario.seed).split("projects"), list(scenario.hosts)
     coders, projects = scenario.coders or scenario.agents, sorted(rng.sample(hosts, min(2, len(hosts))))
     asking = [
@@ -252,13 +248,8 @@ def with_questions(scenario: Scenario) -> Scenario:
         for action in limited(rng, conversations(rng, hosts, coders, scenario.faults_s))
     ]
     asking = [replace(one, project=rng.choice(projects)) if isinstance(one, Turn) else one for one in asking]
-    return replace(
-        scenario,
-        coders=coders,
-        projects=tuple(projects),
-        settle_s=max(scenario.settle_s, GOVERNED_SETTLE_S),
-        actions=tuple(sorted([*scenario.actions, *asking], key=lambda action: action.at_ms)),
-    )
+    settle_s = max(scenario.settle_s, GOVERNED_SETTLE_S)
+    return replace(scenario.with_actions(asking), coders=coders, projects=tuple(projects), settle_s=settle_s)
 
 
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from chaos.scenarios.actions import AnyAction, Crash, Failing, Forge, Left, Refund, Refusal, Refuse, Restore, Shuffle
 from chaos.scenarios.fault_schedule import lagging_takeover, moments, successions
 from chaos.scenarios.generator import AMONG, GOVERNED_SETTLE_S, KINDS
-from chaos.scenarios.scenario import Scenario, spares_of
+from chaos.scenarios.scenario import Scenario, in_order, spares_of
 from chaos.scenarios.shared_tasks import shared_tasks
 from wire.rng import Rng
 
@@ -54,8 +54,7 @@ def hosted_requests(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenari
         actions.append(Shuffle(at_ms=at_ms, host=rng.choice(hosts), rate=rate, for_ms=2 * for_ms))
     if swarms > LEAST_SWARMS:
         actions.append(Forge(at_ms=0, host=hosts[-1], for_ms=length))
-    ordered = tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms))
-    return replace(base, name=NAME, hosted=OWNERS, agents=(LENDER,), actions=ordered)
+    return replace(base, name=NAME, hosted=OWNERS, agents=(LENDER,), actions=in_order(actions, length))
 
 
 def _federation(rng: Rng, seed: int, swarms: int, faults_s: int, *, has_backups: bool) -> Scenario:

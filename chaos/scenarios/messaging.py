@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from chaos.scenarios.actions import AnyAction, Publish, Subscribe
 from chaos.scenarios.generator import generate
-from chaos.scenarios.scenario import Scenario, spares_of
+from chaos.scenarios.scenario import Scenario, in_order, spares_of
 from wire.rng import Rng
 
 NAME = "messages"
@@ -31,5 +31,4 @@ def messaging(seed: int, swarms: int, faults_s: int) -> Scenario:
     for _ in range(PER_S * faults_s):
         at_ms, count = rng.randbelow(length), 1 + rng.randbelow(3)
         actions.append(Publish(at_ms=at_ms, host=rng.choice(hosts), topic=rng.choice(_TOPICS), count=count))
-    actions.sort(key=lambda action: action.at_ms)
-    return replace(drawn, name=NAME, gossip_writes=bool(seed % 2), actions=tuple(actions))
+    return replace(drawn, name=NAME, gossip_writes=bool(seed % 2), actions=in_order(actions))

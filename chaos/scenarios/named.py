@@ -14,7 +14,6 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 import msgspec
 
@@ -33,7 +32,7 @@ from chaos.scenarios.generator import (
     with_questions,
 )
 from chaos.scenarios.governance_schedule import questions
-from chaos.scenarios.scenario import MAX_SWARMS, Policy, Scenario
+from chaos.scenarios.scenario import MAX_SWARMS, Policy, Scenario, in_order
 from consensus.quorum import SMALL_FEDERATION
 from wire.errors import UsageError
 from wire.rng import Rng
@@ -42,9 +41,6 @@ FAULTS_S = 60
 LOAD_PER_S = 20  # writes and removals of all users together
 TASKS_PER_S = 1_000 / 60
 BUSY_AGENTS = 10  # of each swarm under high load
-PROJECTS = "projects"
-ANSWERS = "answers"
-MAILBOXES = "mailboxes"
 _MOST_CUT_OFF = 2
 
 Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
@@ -129,30 +125,18 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
         core=tuple(hosts[: count - entry.hostile]),
         agents=tuple(hosts) if entry.tasks_per_s else (),
         agents_each=entry.agents_each,
-        actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
+        actions=in_order(actions),
     )
 
 
-def _answers(seed: int, count: int, faults_s: int) -> Scenario:
-    return with_answers(generate(seed, count, faults_s=faults_s, agents=True))
-
-
-def _mailboxes(seed: int, count: int, faults_s: int) -> Scenario:
-    return with_mailboxes(generate(seed, count, faults_s=faults_s, agents=True))
-
-
-def _projects(seed: int, count: int, faults_s: int) -> Scenario:
-    return with_questions(generate(seed, count, faults_s=faults_s, agents=True))
-
-
-def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
+def _month(seed: int, count: int, faults_s: int) -> Scenario:
     """Return the `month` scenario.
 
     Its user actions are scripted rather than random, because a user can only act while their laptop is online.
     """
     hosts, length = [f"s{number}" for number in range(1, count + 1)], faults_s * 1_000
     return Scenario(
-        name=name,
+        name="month",
         seed=seed,
         swarms=count,
         faults_s=faults_s,
@@ -161,7 +145,7 @@ def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
         late=tuple(hosts[-month.LATE :]),
         core=tuple(month.remaining(hosts, length)),
         agents=tuple(hosts[:2]),
-        actions=tuple(sorted(month.month(Rng(seed).split(name), hosts, length), key=lambda action: action.at_ms)),
+        actions=in_order(month.month(Rng(seed).split("month"), hosts, length)),
     )
 
 
@@ -265,7 +249,7 @@ NAMED: dict[str, Named] = {
         ),
         swarms=6,
         least=3 + month.LATE,
-        build=partial(_month, "month"),
+        build=_month,
         faults_s=month.MONTH_S,
     ),
     fleet.NAME: Named(
@@ -307,8 +291,8 @@ NAMED: dict[str, Named] = {
         least=takeovers.LEAST_SWARMS,
         build=takeovers.lagging_takeovers,
     ),
-    ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
-    MAILBOXES: Named(what="workers receive messages, under random faults", swarms=4, build=_mailboxes),
+    "answers": Named(what="workers wait for answers, under random faults", swarms=4, build=with_answers),
+    "mailboxes": Named(what="workers receive messages, under random faults", swarms=4, build=with_mailboxes),
     sessions.NAME: Named(what="users chat in sessions, under random faults", swarms=4, build=sessions.sessions),
     sessions.SHARED: Named(
         what="like `shared`, but users also chat in shared sessions",
@@ -316,7 +300,7 @@ NAMED: dict[str, Named] = {
         build=sessions.shared_sessions,
         faults_s=shared_tasks.FAULTS_S,
     ),
-    PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4, build=_projects),
+    "projects": Named(what="coding agents query other projects, under random faults", swarms=4, build=with_questions),
     custom_decisions.NAME: Named(
         what="queens vote on custom actions, under random faults", swarms=4, build=custom_decisions.decisions
     ),

@@ -7,7 +7,7 @@ host is initially unused, so that a new machine can start before the old one sto
 from __future__ import annotations
 
 from chaos.scenarios.actions import AnyAction, ByzantineFault, Clock, Crash, Cut, Deceive, Left, Pause, Silence
-from chaos.scenarios.scenario import RolloutOrder, Scenario
+from chaos.scenarios.scenario import RolloutOrder, Scenario, in_order
 from wire.rng import Rng
 
 NAME = "rollout"
@@ -51,7 +51,7 @@ def rollout(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         agents=tuple(hosts),
         rollout=tuple(rng.shuffled(list(RolloutOrder))),
         liar=liar,
-        actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),
+        actions=in_order(actions, length),
     )
 
 

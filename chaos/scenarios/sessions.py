@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from chaos.scenarios.actions import Chat
 from chaos.scenarios.generator import generate
 from chaos.scenarios.scenario import Scenario
@@ -24,7 +22,7 @@ def shared_sessions(seed: int, swarms: int, faults_s: int) -> Scenario:
 
 def _with_chats(scenario: Scenario) -> Scenario:
     rng = Rng(scenario.seed).split(NAME)
-    chats = [
+    return scenario.with_actions(
         Chat(
             at_ms=rng.randbelow(scenario.faults_s * 1_000),
             host=rng.choice(list(scenario.hosts)),
@@ -34,5 +32,4 @@ def _with_chats(scenario: Scenario) -> Scenario:
             interrupts=not rng.randbelow(3),
         )
         for _ in range(scenario.faults_s // _CHAT_EVERY_S)
-    ]
-    return replace(scenario, actions=tuple(sorted([*scenario.actions, *chats], key=lambda action: action.at_ms)))
+    )

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from chaos.scenarios.actions import AnyAction, Clock, Crash, Cut, Disk, DiskFault, Left, Link, Pause
 from chaos.scenarios.roles import LEADER, OTHERS
-from chaos.scenarios.scenario import RolloutOrder, Scenario
+from chaos.scenarios.scenario import RolloutOrder, Scenario, in_order
 from wire.rng import Rng
 
 NAME, DAMAGE = "shared", "damage"
@@ -49,7 +49,7 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S, *, all_vote: 
         rollout=rollout,
         agents=tuple(hosts),
         shared_per_minute=TASKS_PER_MINUTE,
-        actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),
+        actions=in_order(actions, length),
     )
 
 
@@ -63,8 +63,7 @@ def damaged_archives(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenar
             if not rng.randbelow(3):  # the crash may interrupt the repair, and the restart checks the archive
                 later, for_ms = at_ms + rng.randbelow(1_500), 200 + rng.randbelow(3_000)
                 actions.append(Crash(at_ms=later, host=host, for_ms=for_ms, leaves=rng.choice(list(Left))))
-    ordered = tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms))
-    return replace(scenario, name=DAMAGE, keeps_shared_log=bool(rng.randbelow(2)), actions=ordered)
+    return replace(scenario, name=DAMAGE, keeps_shared_log=bool(rng.randbelow(2)), actions=in_order(actions, length))
 
 
 def _clock_jump(rng: Rng, voters: list[str], length_ms: int) -> list[AnyAction]:

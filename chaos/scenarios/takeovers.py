@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from chaos.scenarios.actions import AnyAction, Ask, Chat, Pay, Send, Write
 from chaos.scenarios.fault_schedule import lagging_takeover
 from chaos.scenarios.generator import AMONG, GOVERNED_SETTLE_S, KINDS
-from chaos.scenarios.scenario import Scenario, spares_of
+from chaos.scenarios.scenario import Scenario, in_order, spares_of
 from wire.rng import Rng
 
 NAME = "takeovers"
@@ -54,7 +54,7 @@ def lagging_takeovers(seed: int, swarms: int, faults_s: int) -> Scenario:
         backups=backups,
         agents=tuple(hosts),
         core=tuple(everyone),
-        actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),
+        actions=in_order(actions, length),
     )
 
 

@@ -9,17 +9,16 @@ each block is certified by the voters at its height.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
-from chaos.scenarios.scenario import spares_of
+from chaos.scenarios.scenario import Scenario, spares_of
 from chaos.simulator.clocks import WALL_START_MS
 from consensus.blocks import GovernTx, block_hash, encode_tx, join_tx, promote_tx, sign_core
 from consensus.certificates import YEAR_MS, Backup, make_member_cert
 from consensus.chain import Chain
 from consensus.genesis import Params, make_genesis
 from consensus.governance.state import ELIGIBLE_BACKUPS
-from mesh.protocol.config import ProfileName
 from mesh.protocol.core.context import Identity
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
@@ -57,6 +56,21 @@ class Home:
     def peer(self) -> PeerId:
         return peer_id_of(self.node.public)
 
+    def certify(self, federation: FederationId | None, not_after_ms: int, backups: tuple[Backup, ...] = ()) -> Home:
+        """Return this home with a new certificate for its name, term and keys."""
+        certificate = make_member_cert(
+            federation=federation,
+            name=self.name,
+            project=PROJECT,
+            root=self.root,
+            term=self.term,
+            queen_key=self.queen.public,
+            peer=self.peer,
+            not_after_ms=not_after_ms,
+            backups=backups,
+        )
+        return replace(self, certificate=certificate)
+
     def identity(self, boot_nonce: bytes) -> Identity:
         return Identity(
             swarm=self.swarm,
@@ -90,33 +104,23 @@ class SimulatedFederation:
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
 
 
-def found(
-    names: Sequence[str],
-    profile: ProfileName,
-    rng: Rng,
-    verify: Verify,
-    *,
-    by_queens: bool = False,
-    late: Sequence[str] = (),
-    backups: Sequence[str] = (),
-    expire_s: Sequence[tuple[str, int]] = (),
-) -> SimulatedFederation:
-    """Create a simulated federation: all keys, a genesis signed by the first swarm, and the initial blocks.
+def found(scenario: Scenario, rng: Rng, verify: Verify) -> SimulatedFederation:
+    """Create a scenario's federation: all keys, a genesis signed by the first swarm, and the initial blocks.
 
     The blocks admit every swarm except those in `late`. A queen gets one backup for each time that it appears in
-    `backups`. Certificates are valid for a year by default. To override that, `expire_s` lists (swarm, seconds)
-    pairs, measured from the start of the run.
+    `backups`. Certificates are valid for a year, unless `expire_s` overrides that.
     """
-    spares = spares_of(backups)
-    ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}
+    names, spares = scenario.hosts, spares_of(scenario.backups)
+    ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in scenario.expire_s}
     creator = new_home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
-    params = Params(admission="open", profile=profile.value)
-    rules = ELIGIBLE_BACKUPS if backups else _RULES
+    params = Params(admission="open", profile=scenario.profile.value)
+    rules = ELIGIBLE_BACKUPS if scenario.backups else _RULES
     genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root, rules)
     chain = Chain.from_genesis(genesis, verify)
     others = (new_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
     homes = (creator, *others)
-    (_by_queens if by_queens else _by_creator)(chain, homes, [home for home in homes[1:] if home.name not in late])
+    admit = _by_queens if scenario.govern and not scenario.handover else _by_creator
+    admit(chain, homes, [home for home in homes[1:] if home.name not in scenario.late])
     records = [BlockRecord(block=block, certificate=certificate) for block, certificate in chain.all_blocks()]
     on_disk = tuple(Record(RecordKind.BLOCK, cbor.encode_struct(record)) for record in records)
     seconds = tuple(_spare(spare, home, rng) for home in homes for spare in spares.get(home.name, ()))
@@ -156,35 +160,23 @@ def _promotion(chain: Chain, home: Home) -> bytes:
     return promote_tx(chain.federation_id, home.swarm, chain.height, chain.head_hash, home.queen)
 
 
-def _spare_keys(name: str, rng: Rng) -> tuple[SigningKey, SigningKey]:
-    """Return the node key and the queen key of the named backup."""
-    node, key = (SigningKey(rng.split(f"{name}/{purpose}").bytes(32)) for purpose in ("node", "queen"))
-    return node, key
+def _key(name: str, purpose: str, rng: Rng) -> SigningKey:
+    return SigningKey(rng.split(f"{name}/{purpose}").bytes(32))
 
 
 def _spare(name: str, home: Home, rng: Rng) -> Home:
-    node, key = _spare_keys(name, rng)
-    return Home(name, home.root, node, key, b"", term=0, owner=home.name)
+    return Home(name, home.root, _key(name, "node", rng), _key(name, "queen", rng), b"", term=0, owner=home.name)
 
 
 def _backup(name: str, rank: int, rng: Rng) -> Backup:
-    node, key = _spare_keys(name, rng)
-    return Backup(key.public, peer_id_of(node.public), rank, WALL_START_MS + YEAR_MS)
+    peer = peer_id_of(_key(name, "node", rng).public)
+    return Backup(_key(name, "queen", rng).public, peer, rank, WALL_START_MS + YEAR_MS)
 
 
 def new_home(
     name: str, federation: FederationId | None, rng: Rng, spares: Sequence[str], ends_ms: int | None = None
 ) -> Home:
-    keys = {purpose: SigningKey(rng.split(f"{name}/{purpose}").bytes(32)) for purpose in ("root", "node", "queen")}
-    certificate = make_member_cert(
-        federation=federation,
-        name=name,
-        project=PROJECT,
-        root=keys["root"],
-        term=TERM,
-        queen_key=keys["queen"].public,
-        peer=peer_id_of(keys["node"].public),
-        not_after_ms=WALL_START_MS + YEAR_MS if ends_ms is None else ends_ms,
-        backups=tuple(_backup(spare, rank, rng) for rank, spare in enumerate(spares)),
-    )
-    return Home(name, keys["root"], keys["node"], keys["queen"], certificate)
+    root, node, queen = (_key(name, purpose, rng) for purpose in ("root", "node", "queen"))
+    backups = tuple(_backup(spare, rank, rng) for rank, spare in enumerate(spares))
+    ends_ms = WALL_START_MS + YEAR_MS if ends_ms is None else ends_ms
+    return Home(name, root, node, queen, b"").certify(federation, ends_ms, backups)

@@ -14,20 +14,18 @@ from typing import cast
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.customers import Customers
 from chaos.simulator.disk import SimulatedDisk
-from chaos.simulator.federation import PROJECT, TERM, Home, new_home
+from chaos.simulator.federation import PROJECT, Home, new_home
 from chaos.simulator.host import Host, Running
-from chaos.simulator.process import STATE, Environment, Process
+from chaos.simulator.process import STATE, Environment, Process, assemble
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.refunds import refund_pools
 from chaos.workloads.workers import POOL
-from consensus.certificates import YEAR_MS, make_member_cert, peek_cert
+from consensus.certificates import YEAR_MS, peek_cert
 from consensus.genesis import Params, make_genesis
 from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
-from crdt.owner_log import Limits
-from lending.protocol.application import lending_application
 from lending.protocol.config import NodeConfig
 from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.config import PROFILES, VotingPolicy
@@ -38,7 +36,7 @@ from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.election import last_choice
 from mesh.protocol.members.fleet.messages import ADVERTISED
 from mesh.protocol.members.fleet.newcomer import FleetNewcomer, Signer
-from mesh.protocol.node.assembly import assemble_node, recovered_of
+from mesh.protocol.node.assembly import recovered_of
 from mesh.protocol.node.node import Node
 from mesh.storage.store import Recovered, Store
 from wire import cbor
@@ -120,23 +118,9 @@ class FleetProcess(Process):
         return FleetNewcomer(self._config(), self._applicant(host.name), signer, saved, wall, self._now())
 
     def _member(self, genesis: bytes, certificate: bytes, anchor: bytes) -> Node:
-        world, host = self.world, self.host
-        rng = world.rng.split(f"{host.name}/boot/{host.boots}")
-        home = replace(host.home, name=peek_cert(certificate).name, certificate=certificate)
-        return assemble_node(
-            config=self._config(),
-            me=home.identity(rng.bytes(16)),
-            genesis=genesis,
-            recovered=recovered_of(self._found),
-            application=lending_application(host.archive, host.shared_archive),
-            limits=Limits(),
-            rng=rng,
-            wall_ms=host.clocks.wall_ms(world.now),
-            now=self._now(),
-            secrets=rng.split("secrets").bytes,
-            verify=world.verify,
-            anchor=cbor.decode_as(anchor, Anchor) if anchor else None,
-        )
+        home = replace(self.host.home, name=peek_cert(certificate).name, certificate=certificate)
+        known = cbor.decode_as(anchor, Anchor) if anchor else None
+        return assemble(self.world, self.host, self._config(), home, genesis, self._found, anchor=known)
 
     def _applicant(self, name: str) -> Applicant:
         home = self.host.home
@@ -149,17 +133,8 @@ class FleetProcess(Process):
         )
 
     def _certificate(self, name: str, federation: FederationId | None) -> bytes:
-        home = self.host.home
-        return make_member_cert(
-            federation=federation,
-            name=name,
-            project=PROJECT,
-            root=home.root,
-            term=TERM,
-            queen_key=home.queen.public,
-            peer=home.peer,
-            not_after_ms=self.host.clocks.wall_ms(0) + YEAR_MS,
-        )
+        ends_ms = self.host.clocks.wall_ms(0) + YEAR_MS
+        return replace(self.host.home, name=name).certify(federation, ends_ms).certificate
 
     def _genesis(self) -> bytes:
         host, params = self.host, Params(admission="ticket", profile=self.world.scenario.profile.value)

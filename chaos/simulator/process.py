@@ -12,13 +12,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from chaos.coding.workloads import project_calls
 from chaos.coding.workloads.output import CODER, MAINTAINER
 from chaos.scenarios.scenario import Policy, Scenario
 from chaos.simulator.disk import Crash
-from chaos.simulator.federation import SimulatedFederation
+from chaos.simulator.federation import Home, SimulatedFederation
 from chaos.simulator.gossip import Gossip
 from chaos.simulator.host import Host, Running
 from chaos.simulator.hosted_traffic import HostedTraffic
@@ -146,6 +146,27 @@ def _config(world: Environment, host: Host) -> NodeConfig:
     )
 
 
+def assemble(
+    world: Environment, host: Host, config: NodeConfig, home: Home, genesis: bytes, found: Recovered, **options: Any
+) -> Node:
+    """Create the node of a host that is starting. `options` are passed to `assemble_node`."""
+    rng = world.rng.split(f"{host.name}/boot/{host.boots}")
+    return assemble_node(
+        config=config,
+        me=home.identity(rng.bytes(16)),
+        genesis=genesis,
+        recovered=recovered_of(found),
+        application=lending_application(host.archive, host.shared_archive),
+        limits=Limits(),
+        rng=rng,
+        wall_ms=host.clocks.wall_ms(world.now),
+        now=host.clocks.monotonic(world.now),
+        secrets=rng.split("secrets").bytes,
+        verify=world.verify,
+        **options,
+    )
+
+
 class Process:
     """A running node, created by `boot`.
 
@@ -172,7 +193,8 @@ class Process:
         host.boots += 1
         store, read = Store.open(STATE, host.disk, expected=True)
         found = world.rules.opened(read)
-        node = cls._assemble(world, host, found)
+        verified = world.colony.chain_of(found) if world.scenario.memo else None
+        node = assemble(world, host, _config(world, host), host.home, world.colony.genesis, found, verified=verified)
         process = cls(world, host, store, node)
         process.in_doubt = bool(read.doubt) and not read.clean
         for damage in found.damage:
@@ -184,24 +206,6 @@ class Process:
             process.feed(PeerFound(source="bootstrap", peer=neighbour.peer, addresses=(neighbour.first_address,)))
         process._tell_wall()
         return process
-
-    @staticmethod
-    def _assemble(world: Environment, host: Host, found: Recovered) -> Node:
-        rng = world.rng.split(f"{host.name}/boot/{host.boots}")
-        return assemble_node(
-            config=_config(world, host),
-            me=host.home.identity(rng.bytes(16)),
-            genesis=world.colony.genesis,
-            recovered=recovered_of(found),
-            application=lending_application(host.archive, host.shared_archive),
-            limits=Limits(),
-            rng=rng,
-            wall_ms=host.clocks.wall_ms(world.now),
-            now=host.clocks.monotonic(world.now),
-            secrets=rng.split("secrets").bytes,
-            verify=world.verify,
-            verified=world.colony.chain_of(found) if world.scenario.memo else None,
-        )
 
     def _make_workers(self) -> Workers:
         if self.world.scenario.hosted:
@@ -221,7 +225,7 @@ class Process:
             workspaces=host.workspaces,
             charges=world.charges,
             now=lambda: world.now,
-            later=lambda delay, act: world.later(delay, lambda: self.attempt(act)),
+            later=self._later,
             tell=lambda body: self.feed(Notice(body=body)) if self.alive else None,
         )
 
@@ -290,6 +294,9 @@ class Process:
                 act()
             except _ENDS as end:
                 self._ended_by(end)
+
+    def _later(self, delay: int, act: Callable[[], None]) -> None:
+        self.world.later(delay, partial(self.attempt, act))
 
     def reschedule(self) -> None:
         """Schedule the next wake-up again after a clock change."""
@@ -396,18 +403,16 @@ class Process:
             case Settle():
                 self.store.settle()
             case Instruct(order=WriteArchive() as write):
-                world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._archive(write)))
+                self._later(_ARCHIVE_STEP, lambda: self._archive(write))
             case Instruct(order=UpdateSharedArchive() as update):
-                world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._update_shared(update)))
+                self._later(_ARCHIVE_STEP, lambda: self._update_shared(update))
             case Instruct(order=CheckSharedArchive()):
-                world.later(
-                    _CHECK_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=host.shared_archive.check())))
-                )
+                self._later(_CHECK_STEP, lambda: self.feed(Notice(body=host.shared_archive.check())))
             case Instruct(order=UseRelays() as use):
                 if world.relay is not None:
                     world.relay.use(self, use)
             case Instruct(order=ExecuteCall() as call):
-                world.later(_CALL_STEP, lambda: self.attempt(lambda: self._execute(call)))
+                self._later(_CALL_STEP, lambda: self._execute(call))
             case Instruct(order=order):
                 self.workers.take(order)
             case Halt(reason=reason):
@@ -420,7 +425,7 @@ class Process:
         send = partial(world.links.send, self.host, effect.peer, effect.channel, effect.message)
         for delay in world.hosted_traffic.delays(self.host, effect, world.now):
             if delay:
-                world.later(delay, partial(self.attempt, send))
+                self._later(delay, send)
             else:
                 send()
 
@@ -433,12 +438,12 @@ class Process:
         disk = self.host.disk
         fails = disk.failing or disk.capacity is not None
         written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)
-        self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=written))))
+        self._later(_ARCHIVE_STEP, lambda: self.feed(Notice(body=written)))
 
     def _update_shared(self, update: UpdateSharedArchive) -> None:
         disk, failed = self.host.disk, SharedArchiveUpdated(written=ArchiveWritten(error="the disk fails"))
         updated = failed if disk.failing or disk.capacity is not None else self.host.shared_archive.update(update)
-        self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=updated))))
+        self._later(_ARCHIVE_STEP, lambda: self.feed(Notice(body=updated)))
 
     def _execute(self, call: ExecuteCall) -> None:
         """Pass an API call made by a task to the node, as the control API does."""
@@ -451,7 +456,7 @@ class Process:
     def _answer(self, request_id: int, outcome: Outcome) -> None:
         if (call := self._calls.pop(request_id, None)) is not None:
             executed = Notice(body=project_calls.executed(call, outcome))
-            self.world.later(_CALL_STEP, lambda: self.attempt(lambda: self.feed(executed)))
+            self._later(_CALL_STEP, lambda: self.feed(executed))
             return
         text = f"{outcome.kind.name}: {outcome.message}" if isinstance(outcome, Failure) else "ok"
         operation = self.host.asked.pop(request_id, "")

@@ -108,17 +108,7 @@ class World(Simulation):
 
     def _found(self, scenario: Scenario) -> None:
         """Create the scenario's federation and its hosts."""
-        names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
-        self.colony = found(
-            names,
-            scenario.profile,
-            self.rng.split("colony"),
-            self.verify,
-            by_queens=scenario.govern and not scenario.handover,
-            late=scenario.late,
-            backups=scenario.backups,
-            expire_s=scenario.expire_s,
-        )
+        self.colony = found(scenario, self.rng.split("colony"), self.verify)
         self.ledger = Ledger(self.colony.verified, self.verify)
         for home in self.colony.homes:
             self.add_host(home, home.name)

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from chaos.canaries.patching import copy_injected_bugs
+from chaos.scenarios.scenario import Scenario
 from chaos.simulator.federation import TERM, Home, found
 from chaos.simulator.rules import Rules
 from consensus.bft.replica import Replica
@@ -22,7 +23,6 @@ from consensus.blocks import ProposalTx, encode_tx
 from consensus.chain import Chain
 from consensus.governance.actions import ACTIONS, check_details, encode_details
 from consensus.governance.proposals import ProposalBody, seal_proposal
-from mesh.protocol.config import ProfileName
 from wire import keys
 from wire.ids import SwarmId, sha256
 from wire.keys import SigningKey
@@ -43,9 +43,7 @@ class TwinQueens:
     def __init__(self, doubled: int, rules: Callable[[Rng], Rules] = Rules) -> None:
         self.doubled = doubled
         self.verify = lru_cache(_VERIFIED)(keys.verify)
-        colony = found(
-            [f"s{number}" for number in range(1, QUEENS + 1)], ProfileName.LAN, Rng(1), self.verify, by_queens=True
-        )
+        colony = found(Scenario(seed=1, swarms=QUEENS, govern=True), Rng(1), self.verify)
         order = sorted(colony.homes, key=lambda home: home.swarm)
         self.homes: Sequence[Home] = [*order, order[doubled]]
         self.federation = colony.federation

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
 
 from chaos.scenarios.actions import Ask
+from chaos.workloads.inputs import action_in
 from lending.protocol.effects.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion
 
 NAME = "amount"  # of the question
 LOOKUPS = 3  # the worker suspends its task after this many lookups without an answer
-_ASK = b'{"do":"ask"'
 _CALLS = 1 << 30  # above the call numbers of the run's other steps
 
 
@@ -31,11 +30,9 @@ class Questioner:
     @staticmethod
     def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Questioner | None:
         """Return a `Questioner` if the run's input is an `ask` action."""
-        if order.input.startswith(_ASK):
-            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
-                timeout_ms = msgspec.json.decode(order.input, type=Ask).timeout_ms
-                return Questioner(order.run, StepQuestion("How much?", b'{"type":"integer"}', timeout_ms), tell)
-        return None
+        if (ask := action_in(order.input, Ask)) is None:
+            return None
+        return Questioner(order.run, StepQuestion("How much?", b'{"type":"integer"}', ask.timeout_ms), tell)
 
     def look_up(self) -> None:
         self.lookups += 1

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
 
 from chaos.scenarios.actions import Send
+from chaos.workloads.inputs import action_in
 from lending.protocol.effects.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion, StepResult
 from zenmesh.agent_contract import TIMER, message_step, receipt_step
 
 NAME = "event"  # of the messages
 _TIMER = f"{TIMER}listening"
-_SEND = b'{"do":"send"'
 _CALLS = 1 << 40  # above the call numbers of all other steps
 _POSITIONS = 1 << 10
 
@@ -44,10 +43,8 @@ class Receiver:
     @staticmethod
     def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Receiver | None:
         """Return a `Receiver` if the run's input is a `send` action."""
-        if order.input.startswith(_SEND):
-            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
-                return Receiver(order.run, msgspec.json.decode(order.input, type=Send).listens_ms, tell)
-        return None
+        send = action_in(order.input, Send)
+        return Receiver(order.run, send.listens_ms, tell) if send else None
 
     @property
     def awaited(self) -> tuple[str, ...]:

@@ -7,7 +7,6 @@ lender, the same agent type only pays. Both record what they do in `Refunds`, wh
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -17,6 +16,7 @@ import msgspec
 
 from chaos.scenarios.actions import Failing, Refund
 from chaos.scenarios.scenario import Scenario
+from chaos.workloads.inputs import decode_input
 from chaos.workloads.sessions import tasks_in
 from chaos.workloads.workers import Behaviour, Site, Workers
 from lending.protocol.common.streams import Written
@@ -180,9 +180,7 @@ class _Agent:
         self.program = self._fraud() if order.agent.startswith(FRAUD.type) else self._refund()
 
     def _fraud(self) -> _Program:
-        given = _FraudInput()
-        with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
-            given = msgspec.json.decode(self.order.input, type=_FraudInput)
+        given = decode_input(self.order.input, _FraudInput) or _FraudInput()
         self._spend(given.ticket, given.tokens)
         yield 50 * MILLISECOND
         if given.asks:  # its caller is the refund agent, so only the owner may see or answer this
@@ -190,9 +188,8 @@ class _Agent:
         return RunEnded(run=self.order.run, value=msgspec.json.encode(given.secret), log=given.secret)
 
     def _refund(self) -> _Program:
-        run, story, action = self.order.run, self._refunds.story(self._ticket), Refund(at_ms=0, host="")
-        with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            action = msgspec.json.decode(self.order.input, type=Refund)
+        run, story = self.order.run, self._refunds.story(self._ticket)
+        action = decode_input(self.order.input, Refund) or Refund(at_ms=0, host="")
         self._refunds.executions.append(Execution(self._ticket, self._swarm, self.order))
         personal = only_for(self._swarm, self.order.caller) if self.order.hosted else ""
         yield 1 + action.takes_ms * MILLISECOND // 2

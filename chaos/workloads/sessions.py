@@ -14,21 +14,12 @@ from lending.protocol.messages.step_messages import state_digest
 from wire.time import MILLISECOND
 from zenmesh.agent_contract import SESSION_STATE
 
-_CHAT = b'{"do":"chat"'
-
 
 def tasks_in(state: bytes) -> list[str]:
     """Return the task IDs in a session's state, oldest first. A Byzantine lender may have stored any JSON."""
     with suppress(msgspec.DecodeError):
         return msgspec.json.decode(state, type=list[str] | None) or []
     return ["invalid"]
-
-
-def chat_in(order: RunTask) -> Chat | None:
-    """Return the action that a task's input describes, if it is a `Chat`."""
-    with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a Byzantine host may send any bytes
-        return msgspec.json.decode(order.input, type=Chat) if order.input.startswith(_CHAT) else None
-    return None
 
 
 @dataclass(slots=True)

@@ -23,7 +23,6 @@ from lending.protocol.effects.agent_io import (
 )
 from wire.time import MILLISECOND, SECOND
 
-_WORKFLOW = b'{"do":"workflow"'
 _POLL = SECOND
 _TIMEOUT_MS = 2_000  # of the once-only step; without one, a retry could wait for longer than the scenario lasts
 
@@ -80,11 +79,3 @@ class Stepper:
             return
         name, result = f"step {self._number}", StepResult(self.compute()) if store else None
         self.tell(StepAsked(run=self.order.run, call=self._call, name=name, once=self._is_once, result=result))
-
-
-def workflow_in(order: RunTask) -> Workflow | None:
-    """Return the action that a task's input describes, if it is a `Workflow`."""
-    try:
-        return msgspec.json.decode(order.input, type=Workflow) if order.input.startswith(_WORKFLOW) else None
-    except (msgspec.DecodeError, UnicodeDecodeError):  # a Byzantine host may send any bytes
-        return None

@@ -24,13 +24,14 @@ import msgspec
 from chaos.coding.workloads.dialogue import Listener, heard_in
 from chaos.coding.workloads.output import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.coding.workloads.project_calls import PATIENCE, Caller
-from chaos.scenarios.actions import Pay, Turn
+from chaos.scenarios.actions import Chat, Pay, Turn, Workflow
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.workloads.approvals import LOOKUPS, Questioner
+from chaos.workloads.inputs import action_in, decode_input
 from chaos.workloads.mailboxes import Receiver
-from chaos.workloads.sessions import Chatter, chat_in
-from chaos.workloads.steps import Stepper, workflow_in
+from chaos.workloads.sessions import Chatter
+from chaos.workloads.steps import Stepper
 from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
@@ -79,7 +80,6 @@ ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # the share of runs that crash
 _WORKFLOW_BREAKS = 0.2
 _BATCH = b'{"do":"batch"'  # the prefix of the input of every task in a batch
-_PAY = b'{"do":"pay"'
 _POLL = SECOND
 _STOP = 5 * SECOND  # from StopRun until an agent that is in the middle of a payment is killed
 _QUICK = 0.98  # the share of batch tasks that are short; the others delay the queued tasks
@@ -182,17 +182,6 @@ def answer_to(task: str) -> bytes:
     return b'"%s"' % sha256(task.encode()).hex()[:16].encode()
 
 
-def _turn_in(input_: bytes) -> Turn:
-    """Parse a turn's input as a `Turn` action, or return a default `Turn` if that fails.
-
-    Parsing fails for turns that the node created, which are plain text, and for garbage from Byzantine hosts.
-    """
-    try:
-        return msgspec.json.decode(input_, type=Turn)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return Turn(at_ms=0, host="")
-
-
 @dataclass(slots=True)
 class Seeded:
     """The `Behaviour` that scenarios use, which makes its random choices from the seed.
@@ -206,16 +195,14 @@ class Seeded:
 
     def plan(self, run: Run) -> None:
         run.spends = True
-        if run.order.input.startswith(_PAY):
-            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
-                pay = msgspec.json.decode(run.order.input, type=Pay)
-                run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms, order=pay.order or "")
+        if pay := action_in(run.order.input, Pay):
+            run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms, order=pay.order or "")
         if run.order.checkpoint is not None:
             return
         if run.stepper is not None:
             run.takes, run.breaks = 2 + self.rng.randbelow(8 * SECOND), self.rng.random() < _WORKFLOW_BREAKS
         elif run.order.saves:
-            turn = _turn_in(run.order.input)
+            turn = decode_input(run.order.input, Turn) or Turn(at_ms=0, host="")  # the node creates some turns
             run.takes, run.asks = 2 + 1000 * turn.takes_ms, turn.asks
             run.breaks = self.rng.random() < _BREAKS
         elif run.order.input.startswith(_BATCH) and self.rng.random() < _QUICK:
@@ -405,20 +392,18 @@ class Workers:
             self._after(_POLL // 2 if run.awaits_answer else _DISK, run, partial(self._work, run))
 
     def _stepper(self, run: Run) -> Stepper | Chatter | None:
-        site = self._site
-        if (chat := chat_in(run.order)) is not None:
-            after, finish = lambda delay, act: self._after(delay, run, act), partial(self._answer, run)
+        site, finish = self._site, partial(self._answer, run)
+
+        def after(delay: int, act: Callable[[], None]) -> None:
+            self._after(delay, run, act)
+
+        if chat := action_in(run.order.input, Chat):
             return Chatter(run.order, chat, site.tell, after, finish)
-        if (workflow := workflow_in(run.order)) is None:
-            return None
-        return Stepper(
-            run.order,
-            workflow,
-            site.tell,
-            after=lambda delay, act: self._after(delay, run, act),
-            compute=lambda: msgspec.json.encode([site.host, site.now()]),
-            finish=partial(self._answer, run),
-        )
+        if workflow := action_in(run.order.input, Workflow):
+            return Stepper(
+                run.order, workflow, site.tell, after, lambda: msgspec.json.encode([site.host, site.now()]), finish
+            )
+        return None
 
     def _answer(self, run: Run) -> None:
         if run.caller is not None and not run.caller.is_done and self._site.now() < run.began + PATIENCE:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from chaos.workloads.inputs import decode_input
 from lending.protocol.effects.agent_io import AnswerCall, RunCall, RunTask
 from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Outcome
@@ -57,10 +58,7 @@ class Caller:
     def take(self, answer: AnswerCall) -> None:
         if answer.call != self.call or self.is_done:
             return
-        try:
-            result = msgspec.json.decode(answer.result, type=_Result)
-        except (msgspec.DecodeError, UnicodeDecodeError):  # a failure, or garbage from a Byzantine host
-            result = _Result()
+        result = decode_input(answer.result, _Result) or _Result()  # a failure has no result
         self._project = result.projects[0].name if result.projects else self._project
         if result.projects or result.state == "waiting":
             self._send("project/ask", project=self._project, text=f"{QUESTION}{self.order.task}>", wait_s=_WAIT_S)
