@@ -8,8 +8,9 @@ contains secrets.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from enum import StrEnum
+
+from msgspec import Struct, field
 
 
 class TraceKind(StrEnum):
@@ -58,8 +59,7 @@ class TraceKind(StrEnum):
     TRUSTED = "trusted"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TraceRecord:
+class TraceRecord(Struct, frozen=True, kw_only=True):
     """One logged event. `fields` holds short JSON-compatible values in a fixed order."""
 
     kind: TraceKind

@@ -53,6 +53,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.parsing import BadRequest, parse
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.service import SharedLog
+from mesh.protocol.trace import TraceRecord
 from wire.errors import RemoteError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -184,7 +185,8 @@ class FleetBorrower:
             case Instruct(order=WriteArchive() as write):
                 self._batch.write = write
             case Trace(record=record):
-                self._batch.effects.append(Trace(record=replace(record, fields={**record.fields, "shared": True})))
+                fields = {**record.fields, "shared": True}
+                self._batch.effects.append(Trace(record=TraceRecord(kind=record.kind, fields=fields)))
             case Instruct(order=FindMissing()):  # from the node's own `Transfers`, which outlives this term
                 out.add(effect)
             case Reply() | Instruct():

@@ -799,7 +799,7 @@ def _check_only_words(task: Task) -> None:
 
     A task is text-only if it is read-only or works on a lender's project.
     """
-    if task.works_on and task.order(task.submitted_ms).brings_files:
+    if task.works_on and task.brings_files:
         raise Refused(FailureKind.REJECTED, f"the agent of this conversation {TEXT_ONLY}")
     if task.read_only and (task.files or task.input_files or task.want_files or task.attachments):
         raise Refused(

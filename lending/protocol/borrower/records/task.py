@@ -420,6 +420,12 @@ class Task(Struct, array_like=True, kw_only=True):
         return not (self.input_files or self.want_files or self.attachments or is_tied or self.read_only)
 
     @property
+    def brings_files(self) -> bool:
+        """True if a lender will find that the task's order is not text-only (`TaskOrder.brings_files`)."""
+        files = self.files or self.input_files or self.checkpoint or self.attachments or self.personal
+        return bool(files or self.want_files or self.repo or self.history or self.project or self.step.changes)
+
+    @property
     def own_files(self) -> bytes | None:
         """The files that were submitted with this task. A hosted agent never receives inherited ones."""
         return None if self.parent or self.terms.start else self.files

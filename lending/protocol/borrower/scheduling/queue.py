@@ -103,8 +103,8 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
 
     If `picky` is true, the requirements exclude every lender at which the task has already failed.
     """
-    order = task.order(task.submitted_ms)
-    mismatches = () if order.schema else tuple(sorted({one.schema for one in task.attempts if one.was_mismatch}))
+    schema = bytes.fromhex(task.terms.schema)
+    mismatches = () if schema else tuple(sorted({one.schema for one in task.attempts if one.was_mismatch}))
     return Requirements(
         name="",
         type=task.type,
@@ -121,10 +121,10 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
         choices=task.choices,
-        image=order.image,
-        schema=order.schema,
+        image=task.project.image if task.project else "",
+        schema=schema,
         mismatches=mismatches,
-        revision=order.code_revision,
+        revision=task.code_revision or 1,
         is_suspect=task.is_suspect,
         began=last_schema(task.attempts) if mismatches else b"",
         prefers=task.prefers if picky and not task.attempts else "",
@@ -132,5 +132,5 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         conversation=task.conversation if task.keeper else "",
         pinned_lender=task.keeper,
         coding_agent="" if task.keeper or task.checkpoint is None else task.checkpoint.coding_agent,
-        works_on=task.works_on or (False if order.brings_files else None),
+        works_on=task.works_on or (False if task.brings_files else None),
     )

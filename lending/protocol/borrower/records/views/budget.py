@@ -16,6 +16,8 @@ from lending.protocol.costs.spending import MAX_TOKENS, Allowance, Limits, Usage
 from mesh.protocol.messages import Natural
 from zenmesh.codes import Code, Coded
 
+_UNLIMITED = Allowance()
+
 
 class Reservation(Struct, frozen=True, array_like=True):
     """Budget set aside for spending that a run has not reported yet. The run's final usage report releases it.
@@ -103,6 +105,9 @@ class Budget:
     @property
     def free(self) -> Allowance:
         """The part of the task's limits that is neither spent nor reserved for an earlier run."""
+        task = self._task
+        if task.max_tokens is None and task.max_micro_usd is None and task.conversation_limit is None:
+            return _UNLIMITED
         left = Allowance(self.tokens_left, self.micro_usd_left)
         if not (held := self._held):
             return left
@@ -167,7 +172,7 @@ class Budget:
     def allowance(self) -> Allowance | None:
         """The total that the current run may spend, including its reported usage. None if the task has no limit."""
         free, attempt = self.free, self._task.attempt_of(self._task.run)
-        if free == Allowance() or attempt is None:
+        if free == _UNLIMITED or attempt is None:
             return None
         own = self._reservation(attempt.run)
         return Allowance(
@@ -191,10 +196,11 @@ class Budget:
             least = min(left for left in (free, *others_leave) if left is not None)
             return max(1, least - least // 2)
 
-        own = self._reservation(self._task.run)
-        tokens = part(self.free.tokens, [left.tokens for left in shared])
-        cost = part(self.free.micro_usd, [left.micro_usd for left in shared])
-        self._keep(Reservation(own.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
+        if (free := self.free) != _UNLIMITED:
+            own = self._reservation(self._task.run)
+            tokens = part(free.tokens, [left.tokens for left in shared])
+            cost = part(free.micro_usd, [left.micro_usd for left in shared])
+            self._keep(Reservation(own.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
 
     def count(self, attempt: Attempt, more: Usage) -> None:
         """Add newly reported usage, and deduct it from the run's reservation."""
