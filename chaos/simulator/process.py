@@ -193,8 +193,7 @@ class Process:
         host.boots += 1
         store, read = Store.open(STATE, host.disk, expected=True)
         found = world.rules.opened(read)
-        verified = world.colony.chain_of(found) if world.scenario.memo else None
-        node = assemble(world, host, _config(world, host), host.home, world.colony.genesis, found, verified=verified)
+        node = cls._assemble(world, host, found)
         process = cls(world, host, store, node)
         process.in_doubt = bool(read.doubt) and not read.clean
         for damage in found.damage:
@@ -206,6 +205,11 @@ class Process:
             process.feed(PeerFound(source="bootstrap", peer=neighbour.peer, addresses=(neighbour.first_address,)))
         process._tell_wall()
         return process
+
+    @staticmethod
+    def _assemble(world: Environment, host: Host, found: Recovered) -> Node:
+        verified = world.colony.chain_of(found) if world.scenario.memo else None
+        return assemble(world, host, _config(world, host), host.home, world.colony.genesis, found, verified=verified)
 
     def _make_workers(self) -> Workers:
         if self.world.scenario.hosted:
