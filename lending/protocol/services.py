@@ -16,6 +16,7 @@ from lending.protocol.backups.takeovers import Takeovers
 from lending.protocol.borrower.api.operations import TaskOperations
 from lending.protocol.borrower.api.replies import Answers
 from lending.protocol.borrower.api.reruns import Reruns
+from lending.protocol.borrower.api.service import BorrowerState
 from lending.protocol.borrower.api.stored_steps import StoredSteps
 from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.leases.borrowing import Borrowing
@@ -39,7 +40,6 @@ from lending.protocol.borrower.sessions.service import Sessions
 from lending.protocol.borrower.steps.durable_steps import Steps
 from lending.protocol.borrower.steps.subtask_steps import SubtaskSteps
 from lending.protocol.borrower.streams.groups import StreamGroups
-from lending.protocol.borrower.streams.reading import StreamPages
 from lending.protocol.borrower.task_socket.calls import Calls, OnCall
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.coding.borrower.consents import Consents
@@ -213,30 +213,29 @@ def build_borrower(
     hosted_pool = (lambda type_: None) if is_fleet else lending.hosted_pool
     tasks = Tasks(context, direct, borrowing, files, store, offers, hosted_pool, metrics)
     answers = Answers(store, tasks)
+    state = BorrowerState(context, direct, store, offers, tasks, answers)
     would_expose = (lambda peer, type_: False) if is_fleet else lending.entitlement.would_expose
     deadlocks = Deadlocks(context, offers, tasks)
     submission = Submission(context, store, offers, tasks, answers, deadlocks, would_expose)
     sent = SentRequests(context, direct, store, tasks, answers)
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
-    operations = TaskOperations(context, store, tasks, answers, sent.cancel)
+    operations = TaskOperations(state, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
-    stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
+    stream_groups = StreamGroups(state)
     steps = Steps(context, direct, store, tasks.cancellations)
-    questions = DurableQuestions(context, store, tasks, answers, steps)
-    mailboxes = Mailboxes(store, tasks, answers, steps, questions)
+    questions = DurableQuestions(state, steps)
+    mailboxes = Mailboxes(state, steps, questions)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
-    costs = LateCosts(context, direct, store, mirror)
-    hosted_calls = HostedCalls(
-        context, direct, store, tasks, offers, attempts, mirror, mailboxes, costs, deadlocks, files
-    )
+    costs = LateCosts(state, mirror)
+    hosted_calls = HostedCalls(state, attempts, mirror, mailboxes, costs, deadlocks, files)
     hosted: list[Service] = [hosted_calls, costs]
     if not is_fleet:  # anyone with the fleet's secret could answer a shared task's questions
         admission = Admission(context, store, submission, lending, Uploads(context, files))
         cycles = HostedDeadlocks(tasks, deadlocks, hosted_calls, lending)
-        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes, costs, cycles))
+        hosted.append(Hosting(state, questions, admission, lending, mailboxes, costs, cycles))
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
     requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
@@ -249,15 +248,13 @@ def build_borrower(
         RequestChange: requesting.request,
         GetSchema: schemas.get,
     }
-    calls = Calls(
-        context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, paused
-    )
+    calls = Calls(state, submission, operations, deadlocks, memory, of_projects, paused)
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
-    checks = Checks(context, store, tasks)
-    best_of = BestOf(context, store, offers, tasks, answers, checks)
-    dependencies = Dependencies(context, store, tasks, checks)
-    plans = Plans(context, store, tasks, answers, submission, dependencies)
+    checks = Checks(state)
+    best_of = BestOf(state, checks)
+    dependencies = Dependencies(state, checks)
+    plans = Plans(state, submission, dependencies)
     reviews = AskedReviews(
         context,
         direct,
@@ -268,8 +265,8 @@ def build_borrower(
         lambda task: plans.has_dropped(task) or sent.is_withdrawn(task),
     )
     deletions = DeletionRequests(context, direct)
-    removals = Removals(context, store, answers, files, deletions)
-    notifications = Notifications(context, store, answers)
+    removals = Removals(state, files, deletions)
+    notifications = Notifications(state)
     orders = BookingOrders(context, direct, offers, borrowing)
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
@@ -287,10 +284,10 @@ def build_borrower(
         questions,
         mailboxes,
         *hosted,
-        Cleanups(context, store, tasks, steps),
+        Cleanups(state, steps),
         Sessions(context, store, tasks.sessions, answers, steps),
-        Reruns(context, store, tasks, answers, submission, steps),
-        StoredSteps(context, store, tasks.questions, answers, lambda: lending.namespace_of(FLEET_PEER)),
+        Reruns(state, submission, steps),
+        StoredSteps(state, lambda: lending.namespace_of(FLEET_PEER)),
         asking,
         requesting,
         sent,

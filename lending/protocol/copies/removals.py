@@ -20,11 +20,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.failures import keep_resolved
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.subjects import subject_of
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.records.attempt import Attempt
-from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.records.store import RETRY_AFTER
 from lending.protocol.borrower.records.task import ENDED, Task
 from lending.protocol.borrower.sessions.superseded import erase_copies
 from lending.protocol.commands.task_commands import MAX_WAIT_S, Id, TaskRemove, TaskState
@@ -34,9 +35,8 @@ from lending.protocol.effects.archive_io import ArchiveWritten, Retention, Searc
 from lending.protocol.messages.task_messages import MAX_DELETED, DeleteCopies
 from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Outcome, ServiceOperation, Success, operation
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
@@ -103,15 +103,11 @@ class _Removal:
     only_here: bool = False
 
 
-class Removals(Service):
+class Removals(TaskService):
     """Handles the `task/rm` and `conversation/rm` operations."""
 
-    def __init__(
-        self, context: Context, store: TaskStore, answers: Answers, files: Files, requests: DeletionRequests
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, files: Files, requests: DeletionRequests) -> None:
+        super().__init__(borrower)
         self._files = files
         self._requests = requests
         self._waiting: list[_Removal] = []  # removals waiting for lenders to confirm

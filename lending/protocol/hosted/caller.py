@@ -16,14 +16,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.same_input import MAX_SEARCHED, has_once_records
-from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, too_old_for_files
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
+from lending.protocol.borrower.leases.offers import Requirements, too_old_for_files
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import OwnerAsks, TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.records.upgrade import confirms_removal_without_id
 from lending.protocol.borrower.scheduling.cancellations import note_unknown_outcome
-from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
+from lending.protocol.borrower.scheduling.tasks import RESTORED
 from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.borrower.sessions.superseded import read_superseded, size_of
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
@@ -49,10 +50,9 @@ from lending.protocol.hosted.mirror import Mirror, error_of
 from lending.protocol.messages.senders import guarded
 from lending.protocol.messages.task_messages import MAX_VALUE
 from lending.protocol.transfers.files import Files
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.direct import Heard
 from mesh.protocol.core.notices import Departed
-from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.core.service import Inbound, OnNotice
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
@@ -94,18 +94,14 @@ class PendingCancel(Struct, frozen=True, array_like=True):
     undoes_failure: bool = False  # as in `HostedRequest`
 
 
-class HostedCalls(Service):
+class HostedCalls(TaskService):
     """Handles HOSTED_REPORT, and the queued tasks that `Tasks` has found no ordinary agent for."""
 
     name = "hosted-calls"
 
     def __init__(
         self,
-        context: Context,
-        direct: Direct,
-        store: TaskStore,
-        tasks: Tasks,
-        offers: ReceivedOffers,
+        borrower: BorrowerState,
         attempts: HostedAttempts,
         mirror: Mirror,
         mailboxes: Mailboxes,
@@ -113,12 +109,8 @@ class HostedCalls(Service):
         deadlocks: Deadlocks,
         files: Files,
     ) -> None:
+        super().__init__(borrower)
         self._files = files
-        self._context = context
-        self._direct = direct
-        self._store = store
-        self._tasks = tasks
-        self._offers = offers
         self._attempts = attempts
         self._mirror = mirror
         self._mailboxes = mailboxes
@@ -128,8 +120,8 @@ class HostedCalls(Service):
         self._calls: dict[str, Call] = {}  # by key
         self._cancels: dict[str, PendingCancel] = {}  # by key
         self._busy_until: dict[tuple[SwarmId, str], Instant] = {}  # by owner and type
-        tasks.hosted = self
-        tasks.waiters.observers.append(self._on_change)
+        self._tasks.hosted = self
+        self._tasks.waiters.observers.append(self._on_change)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.HOSTED_REPORT: Heard(HostedReport, self._on_report)}
@@ -329,7 +321,7 @@ class HostedCalls(Service):
     def _request(self, call: Call, number: int, now: Instant) -> HostedRequest:
         choice, task = load_choice(self._store, call.key), self._store.active(call.task)
         call.is_accepted = choice is not None and choice.is_accepted and choice.run == call.run
-        answers = [] if task is None else self._answers(call, task)
+        answers = [] if task is None else self._unsent_answers(call, task)
         call.answering = tuple(one.question for one in answers)
         cancel, known = self._cancels.get(call.key), task or self._store.get(call.task)
         # An owner that has rolled back to 0.11 refuses a new request without work, and the task is queued again.
@@ -382,7 +374,7 @@ class HostedCalls(Service):
             removals=head.removals if is_removed else (),
         )
 
-    def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:
+    def _unsent_answers(self, call: Call, task: Task) -> list[HostedAnswer]:
         """Return the stored answers that the owner does not have yet. Raises StoreError."""
         still_open, room, answers = self._mirror.open_questions(task), ANSWERS_BYTES, []
         for question in call.questions:
@@ -396,7 +388,7 @@ class HostedCalls(Service):
         call = self._calls.get(task.key) if task.terms.owner and not task.ended else None
         if call is not None:
             with suppress(StoreError):
-                answered = tuple(one.question for one in self._answers(call, task)) if call.questions else ()
+                answered = tuple(one.question for one in self._unsent_answers(call, task)) if call.questions else ()
                 if answered not in ((), call.answering) or call.messages.is_due(task):
                     self._channel(call.owner).send(call, now)
 

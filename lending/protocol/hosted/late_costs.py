@@ -12,14 +12,11 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.records.attempt import task_of
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from lending.protocol.hosted.mirror import Mirror
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
@@ -49,15 +46,13 @@ class OpenCost(Struct, frozen=True, array_like=True):
         return sha256(f"cost of {self.run}".encode())[:16]
 
 
-class LateCosts(Service):
+class LateCosts(TaskService):
     """Handles the HOSTED_COST records, and the reports that `HostedCalls` passes on."""
 
     name = "hosted-costs"
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore, mirror: Mirror) -> None:
-        self._context = context
-        self._direct = direct
-        self._store = store
+    def __init__(self, borrower: BorrowerState, mirror: Mirror) -> None:
+        super().__init__(borrower)
         self._mirror = mirror
         self._open: dict[bytes, OpenCost] = {}
 

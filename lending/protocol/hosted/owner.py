@@ -18,13 +18,12 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.failures import has_steps_to_undo
 from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.task_settings import Terms
 from lending.protocol.borrower.scheduling.hosted_tasks import owner_key
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.streams.log import StreamLog
 from lending.protocol.borrower.task_socket.deadlocks import Waits
 from lending.protocol.commands.task_commands import TaskAnswer, TaskState
@@ -52,10 +51,9 @@ from lending.protocol.hosted.uploads import Arriving
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.messages.senders import guarded
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.direct import Heard
 from mesh.protocol.core.fleet_borrower import FLEET_PEER, FLEET_SWARM
-from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.core.service import Inbound, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.ids import PeerId, SwarmId
@@ -102,15 +100,12 @@ class _Watch:
     blockage: Blockage | None = None
 
 
-class Hosting(Service):
+class Hosting(TaskService):
     """Handles HOSTED_REQUEST."""
 
     def __init__(
         self,
-        context: Context,
-        direct: Direct,
-        store: TaskStore,
-        tasks: Tasks,
+        borrower: BorrowerState,
         questions: DurableQuestions,
         admission: Admission,
         lending: Lending,
@@ -118,17 +113,14 @@ class Hosting(Service):
         costs: LateCosts,
         deadlocks: HostedDeadlocks,
     ) -> None:
-        self._context = context
-        self._direct = direct
-        self._store = store
-        self._tasks = tasks
+        super().__init__(borrower)
         self._questions = questions
         self._admission = admission
         self._lending = lending
         self._mailboxes = mailboxes
         self._costs = costs
         self._deadlocks = deadlocks
-        self._sessions = CallerSessions(store, tasks)
+        self._sessions = CallerSessions(self._store, self._tasks)
         self._token = b""
         self._refused: set[tuple[bytes, bytes]] = set()  # by caller and request ID
         self._versions = count(1)
@@ -137,7 +129,7 @@ class Hosting(Service):
         self._changed: dict[_Watch, None] = {}
         self._unacknowledged: dict[_Watch, None] = {}
         self._reminded: dict[bytes, Instant] = {}  # by caller
-        tasks.waiters.observers.append(self._on_change)
+        self._tasks.waiters.observers.append(self._on_change)
         deadlocks.observe(self._on_waits)
 
     def messages(self) -> Mapping[MessageType, Inbound]:

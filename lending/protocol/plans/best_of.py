@@ -21,21 +21,18 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import clear_settings, derive
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import TaskCompares, TaskEnded
 from lending.protocol.borrower.records.comparison import Candidate, Comparison, Verdict
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import SUMMARY, Task
 from lending.protocol.borrower.scheduling.queue import requirements_of
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import MAX_BEST_OF, Id, Key, TaskState
 from lending.protocol.effects.agent_io import Command, Project
 from lending.protocol.effects.check_io import MeasureResult, ResultMeasured
 from lending.protocol.plans.checks import NO_SANDBOX, Checks
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
@@ -75,23 +72,11 @@ class TaskCheck(ServiceOperation):
     """An idempotency key. Repeating it returns the same task."""
 
 
-class BestOf(Service):
+class BestOf(TaskService):
     """Creates the attempts, runs the check on each result, and chooses the winner."""
 
-    def __init__(
-        self,
-        context: Context,
-        store: TaskStore,
-        offers: ReceivedOffers,
-        tasks: Tasks,
-        answers: Answers,
-        checks: Checks,
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._offers = offers
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, checks: Checks) -> None:
+        super().__init__(borrower)
         self._checks = checks
         self._waiting: dict[str, dict[str, Task]] = {}  # the comparing tasks, by the attempt or check that they await
         self._to_measure: dict[tuple[str, str], MeasureResult] = {}  # by comparing task and attempt, oldest first

@@ -13,15 +13,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import derive
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import CheckSubmitted, TaskEnded
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import After
 from lending.protocol.effects.check_io import CheckerStarted, StartChecker
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.service import OnNotice
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
@@ -32,13 +30,11 @@ from zenmesh.common.settings import Derived
 NO_SANDBOX = "this machine has no closed sandbox: "  # followed by the reason
 
 
-class Checks(Service):
+class Checks(TaskService):
     """Creates the tasks that run checks, and asks the runtime to start their pool."""
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
+    def __init__(self, borrower: BorrowerState) -> None:
+        super().__init__(borrower)
         self._unconfirmed: list[Task] = []  # checks waiting for `CheckerStarted`
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:

@@ -16,12 +16,11 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from lending.protocol.borrower.api.replies import output_of
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import MAX_BYTES
 from lending.protocol.borrower.notices import TaskBlocked, TaskEnded, TaskReviewed
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import Review, judged_turn
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.resolutions import some_paths
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import MAX_AFTER, MAX_CONFLICTS, MAX_TEXTS, After, Earlier
@@ -29,8 +28,7 @@ from lending.protocol.effects.chunk_io import CombineResults, EarlierFiles, Resu
 from lending.protocol.messages.task_messages import MAX_VALUE, ReviewState
 from lending.protocol.plans.budgets import Budgets
 from lending.protocol.plans.checks import Checks
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.service import OnNotice
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
@@ -53,15 +51,13 @@ class Stopped(Exception):
         self.state = state
 
 
-class Dependencies(Service):
+class Dependencies(TaskService):
     """Blocks each task until its dependencies are done, then passes their outcomes to it."""
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, checks: Checks) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
+    def __init__(self, borrower: BorrowerState, checks: Checks) -> None:
+        super().__init__(borrower)
         self._checks = checks
-        self.budgets = Budgets(store)
+        self.budgets = Budgets(self._store)
         self._waiting: dict[str, dict[str, Task]] = {}  # the blocked tasks, by each earlier task that they await
         self._open: dict[str, set[str]] = {}  # the earlier tasks that each blocked task awaits
         self._ready: dict[str, Task] = {}

@@ -16,7 +16,8 @@ from typing import cast
 from msgspec import Struct
 
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.notices import (
     PlanEnded,
@@ -26,9 +27,7 @@ from lending.protocol.borrower.notices import (
     TaskReviewed,
     TasksRemoved,
 )
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import ENDED, SUMMARY, Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.plan_commands import CancelPlan, ListPlans, RunPlan, ShowPlan
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import USD, dollars, micro_usd
@@ -37,8 +36,7 @@ from lending.protocol.plans.coverage import unchecked_branches
 from lending.protocol.plans.dependencies import Dependencies
 from lending.protocol.plans.records import Plan, Step
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -54,24 +52,13 @@ MAX_WARNINGS = 20  # per step; its task keeps all of them
 REMOVED = Coded(Code.UNKNOWN_TASK, "its task was removed")
 
 
-class Plans(Service):
+class Plans(TaskService):
     """Handles the `plan/…` operations, and tracks each plan's steps."""
 
     name = "plans"
 
-    def __init__(
-        self,
-        context: Context,
-        store: TaskStore,
-        tasks: Tasks,
-        answers: Answers,
-        submission: Submission,
-        dependencies: Dependencies,
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, submission: Submission, dependencies: Dependencies) -> None:
+        super().__init__(borrower)
         self._submission = submission
         self._budgets = dependencies.budgets
         self._plans = self._budgets.plans

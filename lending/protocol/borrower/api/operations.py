@@ -10,16 +10,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.failures import is_unresolved
-from lending.protocol.borrower.api.replies import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.api.replies import Refused, output_of, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.subjects import subject_of
 from lending.protocol.borrower.api.tree import ShowTree, show_tree
 from lending.protocol.borrower.api.waiters import GRACE_S
 from lending.protocol.borrower.notices import Attached
 from lending.protocol.borrower.records.live import event_rows, plain_lines
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Line, Task
 from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, key_prefix, owner_key
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.streams.reading import StreamPages
 from lending.protocol.commands.task_commands import (
     MAX_PAGE,
@@ -38,10 +37,9 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.events import RequestWithdrawn
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant
@@ -54,22 +52,12 @@ PAGE_BYTES = 128 * MIB
 ROW_BYTES = 1024  # an estimate, without the result
 
 
-class TaskOperations(Service):
+class TaskOperations(TaskService):
     """Handles every `task/…` operation except those that submit, rerun or remove tasks."""
 
-    def __init__(
-        self,
-        context: Context,
-        store: TaskStore,
-        tasks: Tasks,
-        answers: Answers,
-        cancel_request: Callable[[Task, Instant, Outbox], bool] = lambda task, now, out: False,
-    ) -> None:
+    def __init__(self, borrower: BorrowerState, cancel_request: Callable[[Task, Instant, Outbox], bool]) -> None:
+        super().__init__(borrower)
         self._cancel_request = cancel_request
-        self._context = context
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
 
     def commands(self) -> Mapping[type, OnCommand]:
         table: dict[type, OnCommand] = {

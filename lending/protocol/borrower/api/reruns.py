@@ -18,21 +18,19 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import derive_rerun
 from lending.protocol.borrower.api.failures import rerun_of, why_no_input, why_not_retryable
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.notices import OwnerAsks
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.obstacles import LEASE_ENDED
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.steps.replay_warnings import list_replay_warnings
 from lending.protocol.commands.task_commands import Id, Key, TaskState
 from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant
@@ -89,16 +87,11 @@ class TaskDismiss(ServiceOperation):
     """The IDs of the tasks, or prefixes of them."""
 
 
-class Reruns(Service):
+class Reruns(TaskService):
     """Handles `task/find`, `task/input`, `task/retry` and `task/dismiss`."""
 
-    def __init__(
-        self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, submission: Submission, steps: Steps
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, submission: Submission, steps: Steps) -> None:
+        super().__init__(borrower)
         self._submission = submission
         self._steps = steps
 

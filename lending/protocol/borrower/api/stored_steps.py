@@ -9,9 +9,8 @@ from dataclasses import dataclass
 from msgspec.structs import asdict
 
 from lending.protocol.borrower.api.failures import why_no_input
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.questions.index import OpenQuestions
-from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect, Task
 from lending.protocol.borrower.sessions.records import SessionRecords
 from lending.protocol.borrower.sessions.superseded import superseded_inputs
@@ -20,10 +19,9 @@ from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.large_steps import is_part, parse_reference
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.names import unique_name
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId, sha256
 from wire.time import Instant
@@ -47,21 +45,11 @@ class ReadSteps(ServiceOperation):
     """The `next` of the previous page."""
 
 
-class StoredSteps(Service):
+class StoredSteps(TaskService):
     """Handles `ReadSteps`. `fleet_namespace` returns that of the idempotency keys of shared tasks."""
 
-    def __init__(
-        self,
-        context: Context,
-        store: TaskStore,
-        questions: OpenQuestions,
-        answers: Answers,
-        fleet_namespace: Callable[[], bytes],
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._questions = questions
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, fleet_namespace: Callable[[], bytes]) -> None:
+        super().__init__(borrower)
         self._fleet_namespace = fleet_namespace
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -79,7 +67,7 @@ class StoredSteps(Service):
         state = self._read_state(task) if terms.session and is_first else b""
         superseded = superseded_inputs(self._store, task) if terms.session and is_first else b""
         steps, cursor = self._read_page(task, asked.after or "")
-        waits = [one for one in self._questions.of(task.id) if one.task == task.id]
+        waits = [one for one in self._tasks.questions.of(task.id) if one.task == task.id]
         result: results.TaskSteps = {
             "id": task.id,
             "state": task.state.value,

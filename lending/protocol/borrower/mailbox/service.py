@@ -19,8 +19,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.failures import rerun_of
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
 from lending.protocol.borrower.api.same_input import digest_json
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.mailbox.records import (
     BY_KEY,
@@ -36,14 +37,12 @@ from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.questions.typed_text import decode_json
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import StepResult
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant
@@ -71,24 +70,15 @@ class _Indexed(NamedTuple):
     size: int
 
 
-class Mailboxes(Service):
+class Mailboxes(TaskService):
     """Handles `task/send` and `task/messages`. Its public methods raise StoreError."""
 
-    def __init__(
-        self,
-        store: TaskStore,
-        tasks: Tasks,
-        answers: Answers,
-        steps: Steps,
-        questions: DurableQuestions,
-    ) -> None:
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, steps: Steps, questions: DurableQuestions) -> None:
+        super().__init__(borrower)
         self._steps = steps
         self._questions = questions
         self._indexes: dict[str, list[_Indexed]] = {}  # by active task, oldest message first
-        tasks.before_end = self._warn_of_unreceived
+        self._tasks.before_end = self._warn_of_unreceived
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSend: refusable(self._send), ListMessages: refusable(self._list)}

@@ -16,18 +16,17 @@ from functools import partial
 
 from msgspec import Struct
 
-from lending.protocol.borrower.api.replies import Answers, Refused
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import Attached, PlanEnded, TaskAsks, TaskEnded, TaskReviewed
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Plan
 from lending.protocol.config import config_of
 from lending.protocol.effects.notify_io import Notify, NotifyConfigured, Occasion, notification
 from lending.protocol.messages.task_messages import ReviewState
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import VotesWait
-from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.service import OnNotice
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
@@ -51,14 +50,12 @@ _DECISIONS = {
 _NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their full-width forms
 
 
-class Notifications(Service):
+class Notifications(TaskService):
     """Emits notifications about this node's turns and plans, and about proposals that need its vote."""
 
-    def __init__(self, context: Context, store: TaskStore, answers: Answers) -> None:
-        self._context = context
-        self._store = store
-        self._answers = answers
-        self._notifies = config_of(context).notifies
+    def __init__(self, borrower: BorrowerState) -> None:
+        super().__init__(borrower)
+        self._notifies = config_of(self._context).notifies
         # By task: its number of replies when the user was last notified of a question.
         self._asked: dict[str, int] = {}
 

@@ -28,25 +28,23 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
 from lending.protocol.borrower.api.same_input import digest_json
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes
 from lending.protocol.borrower.questions.rows import listed_question, question_event
 from lending.protocol.borrower.questions.typed_text import decode_json
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import SUMMARY, Answerer, Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskState, Type
 from lending.protocol.common.task_events import Answered, escaped
 from lending.protocol.effects.agent_io import StepQuestion, StepResult
 from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -103,20 +101,17 @@ class ShownQuestion(ServiceOperation):
     """The ID of the question that is being shown. If null, nothing is recorded."""
 
 
-class DurableQuestions(Service):
+class DurableQuestions(TaskService):
     """Maintains `Tasks.questions`, and stores each question's outcome as a step."""
 
     name = "questions"
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, steps: Steps) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, steps: Steps) -> None:
+        super().__init__(borrower)
         self._steps = steps
-        self._open = tasks.questions
+        self._open = self._tasks.questions
         self._closed: dict[str, AskedQuestion] = {}
-        self._outcomes = QuestionOutcomes(context, store)
+        self._outcomes = QuestionOutcomes(self._context, self._store)
         self._number = 0
         self._announced: set[str] = set()  # tasks that cause no further notification until the user has answered
         self._held: dict[str, tuple[PeerId, StepRequest]] = {}  # by question ID: the `wait` of a running task

@@ -23,17 +23,16 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.derivation import derive_rerun
 from lending.protocol.borrower.api.failures import failed_subtasks, rerun_of, why_no_input
 from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import HandlersRegistered, RunStopped, TaskEnded
-from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.records.store import RETRY_AFTER
 from lending.protocol.borrower.records.task import STOP_MS, Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.steps.starts import start_of_cleanup
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import StepResult
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.service import OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant
@@ -43,15 +42,13 @@ from zenmesh.codes import Code
 RETRIES = 2
 
 
-class Cleanups(Service):
+class Cleanups(TaskService):
     """Has no records of its own: a cancelled task needs a cleanup as long as it is the newest task with its key."""
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, steps: Steps) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
+    def __init__(self, borrower: BorrowerState, steps: Steps) -> None:
+        super().__init__(borrower)
         self._steps = steps
-        tasks.cancel_failed = self._cancel_failed
+        self._tasks.cancel_failed = self._cancel_failed
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return dict.fromkeys((TaskEnded, HandlersRegistered), self._on_notice) | {RunStopped: self._on_stopped}

@@ -15,14 +15,12 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from lending.protocol.borrower.api.replies import Refused, refusable
-from lending.protocol.borrower.api.waiters import Waiters
-from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.streams.reading import Seen, StreamPages
 from lending.protocol.commands.task_commands import Id, SeenQuestions, StreamCursor, Wait
 from mesh.protocol.commands import FailureKind, ServiceOperation, Success, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.events import RequestWithdrawn
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
@@ -95,18 +93,17 @@ class _Group:
     is_interrupted: bool = False
 
 
-class StreamGroups(Service):
+class StreamGroups(TaskService):
     """Handles `task/stream-many`. Each group has one timer, which either answers its request or removes it."""
 
-    def __init__(self, context: Context, store: TaskStore, waiters: Waiters, pages: StreamPages) -> None:
-        self._context = context
-        self._store = store
-        self._pages = pages
+    def __init__(self, borrower: BorrowerState) -> None:
+        super().__init__(borrower)
+        self._pages = StreamPages(self._store, self._tasks, self._answers)
         self._groups: dict[str, _Group] = {}
         self._by_request: dict[int, _Group] = {}
         self._by_task: dict[str, dict[tuple[_Group, int], None]] = {}  # the readers of each task
         self._readers = 0
-        waiters.observers.append(self._on_changed)
+        self._tasks.waiters.observers.append(self._on_changed)
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {ReadStreams: refusable(self._read)}

@@ -18,9 +18,9 @@ from msgspec import Struct
 
 from lending.protocol.borrower.api.operations import TaskOperations
 from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import Submission, subtask_key
 from lending.protocol.borrower.records.attempt import task_of
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import (
@@ -42,14 +42,13 @@ from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.task_messages import MAX_VALUE, CallAnswer, TaskCall
 from mesh.protocol.commands import SERVICE_OPERATIONS, FailureKind, TaskWrite
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.core.direct import Heard
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.parsing import Shared
 from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
-from wire.ids import PeerId, SwarmId
+from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
 from zenmesh.codes import Code, Coded, code_in
@@ -67,35 +66,29 @@ OnCall = Callable[[int, Any, Instant, Outbox, Task], None]  # the handler checks
 _BLOCKED = "the borrower no longer accepts calls from this task"
 
 
-class Calls(Service):
+class Calls(TaskService):
     """Executes each call from a running task once, with that task's permissions."""
 
     def __init__(
         self,
-        context: Context,
-        direct: Direct,
-        store: TaskStore,
+        borrower: BorrowerState,
         submission: Submission,
         operations: TaskOperations,
         deadlocks: Deadlocks,
         memory: Mapping[type, OnCommand],
-        why_blocked: Callable[[Task, SwarmId | None], str] = lambda task, swarm: "",
-        of_projects: Mapping[type, OnCall] = {},
-        paused: Callable[[Instant], bool] = lambda now: False,
+        of_projects: Mapping[type, OnCall],
+        paused: Callable[[Instant], bool],
     ) -> None:
-        self._context = context
-        self._direct = direct
-        self._store = store
+        super().__init__(borrower)
         self._submission = submission
         self._operations = operations
         self._on_tasks = operations.commands()
         self._deadlocks = deadlocks
         self._memory = memory
         self._writes_paused = paused
-        self._why_blocked = why_blocked
         self._of_projects = of_projects
         self._executing: dict[CallId, None] = {}
-        self._answers: dict[CallId, CallAnswer] = {}
+        self._answered: dict[CallId, CallAnswer] = {}
         self._answer_bytes = 0
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -118,15 +111,15 @@ class Calls(Service):
 
     def _is_blocked(self, run: str, peer: PeerId) -> bool:
         task = self._store.active(task_of(run))
-        return task is not None and bool(self._why_blocked(task, self._context.swarm_of(peer)))
+        return task is not None and bool(self._offers.why_blocked(task, self._context.swarm_of(peer)))
 
     # deduplication
 
     def _on_call(self, peer: PeerId, call: TaskCall, now: Instant, out: Outbox) -> None:
         id_ = peer, call.run, call.number
         of_run = sum(run == call.run for _, run, _ in self._executing)
-        if id_ in self._answers:
-            self._send(peer, self._answers[id_], now, out)
+        if id_ in self._answered:
+            self._send(peer, self._answered[id_], now, out)
         elif call.operation.startswith(_WRITES) and call.operation not in READS and self._writes_paused(now):
             return  # the lender resends the call, whereas a rejection would fail the task
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
@@ -150,10 +143,10 @@ class Calls(Service):
         del self._executing[id_]
         if failure is not None and failure.kind is FailureKind.BUSY and call.operation in _SUBMISSIONS:
             return  # the lender resends the call until the queue has room
-        self._answers[id_] = answer
+        self._answered[id_] = answer
         self._answer_bytes += KIB + len(answer.result)
         while self._answer_bytes > ANSWER_BYTES:
-            self._answer_bytes -= KIB + len(self._answers.pop(next(iter(self._answers))).result)
+            self._answer_bytes -= KIB + len(self._answered.pop(next(iter(self._answered))).result)
         self._send(call.peer, answer, now, out)
 
     def _send(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
