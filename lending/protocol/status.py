@@ -85,7 +85,7 @@ class WorkStatus(Service):
         result: results.Leases = {
             "leases": self._reservations.rows(),
             "lent": self._lending.lease_rows(now),
-            "bookings": self._reservations.booking_rows(now),
+            "bookings": self._reservations.bookings.rows(now),
             "promised": self._lending.bookings.rows(),
         }
         return Success(result=result)

@@ -70,14 +70,14 @@ class Booked(Checker):
         for lent in just if honest(process.host) else ():
             type_, wall_ms = lent.agent.pool.type, context.wall_ms(now)
             open_ = [one for one in _bookings(lending) if one.type == type_ and one.is_open(wall_ms)]
-            if any(one.swarm == lending._entitlement.swarm_of(lent.borrower) for one in open_):
+            if any(one.swarm == lending.entitlement.swarm_of(lent.borrower) for one in open_):
                 continue
             owed: Counter[bytes | None] = Counter()
             for one in open_:
                 if one.is_open(wall_ms - _LATE_MS):
                     owed[one.swarm] += one.count
             agents = roster.of_type(type_)
-            owed -= Counter(lending._entitlement.swarm_of(one.lent.borrower) for one in agents if one.lent)
+            owed -= Counter(lending.entitlement.swarm_of(one.lent.borrower) for one in agents if one.lent)
             if sum(one.lent is None for one in agents) < owed.total():
                 yield f"the lender lent the booked agent {lent.agent.name} to {context.name_of_peer(lent.borrower)}"
 

@@ -40,7 +40,7 @@ def outdated_offers(world: World, core: Sequence[Host]) -> Iterator[str]:
             continue
         lent = lender.services.find(Lending).offers_for(host.peer, other.clocks.monotonic(world.now))
         offered = _describe(lent.offers)
-        known = _describe(borrower.services.find(Borrowing)._offers.current(other.peer).values())
+        known = _describe(borrower.services.find(Borrowing).offers.current(other.peer).values())
         if known != offered:
             yield f"{other.name} offers {offered} to {host.name}, which knows of {known}"
 

@@ -38,64 +38,53 @@ class ForecastChanged(Struct, frozen=True):
     """The expected start time of queued tasks may have changed."""
 
 
-class TaskBlocked(Struct, frozen=True):
+class TaskNotice(Struct, frozen=True):
+    """The base class of the notices about one task."""
+
+    task: Task
+
+
+class TaskBlocked(TaskNotice, frozen=True):
     """A task is waiting for its dependencies."""
 
-    task: Task
 
-
-class TaskCompares(Struct, frozen=True):
+class TaskCompares(TaskNotice, frozen=True):
     """A task that compares other tasks' results is ready to start. Such a task needs no agent."""
 
-    task: Task
 
-
-class CheckSubmitted(Struct, frozen=True):
+class CheckSubmitted(TaskNotice, frozen=True):
     """The user submitted a trial run of a project's setup and check commands.
 
     The built-in pool for trial runs must now be started, unless it is already running.
     """
 
-    task: Task
 
-
-class TaskCharged(Struct, frozen=True):
+class TaskCharged(TaskNotice, frozen=True):
     """Reports that another task's usage was charged to `task`, for example the usage of a change request.
 
     `task` may have ended long ago.
     """
 
-    task: Task
 
-
-class TaskEnded(Struct, frozen=True):
+class TaskEnded(TaskNotice, frozen=True):
     """A task has ended, in any state."""
 
-    task: Task
 
-
-class TaskAsks(Struct, frozen=True):
+class TaskAsks(TaskNotice, frozen=True):
     """A task's agent is waiting for the user to answer a question or approve a plan."""
 
-    task: Task
 
-
-class HandlersRegistered(Struct, frozen=True):
+class HandlersRegistered(TaskNotice, frozen=True):
     """A task's worker has reported that it has `on_cancel` handlers. The task may have ended already."""
 
-    task: Task
 
-
-class RunStopped(Struct, frozen=True):
+class RunStopped(TaskNotice, frozen=True):
     """The lender has confirmed that the last run of an ended task is no longer executing."""
 
-    task: Task
 
-
-class TaskSuspended(Struct, frozen=True):
+class TaskSuspended(TaskNotice, frozen=True):
     """A task has given up its slot. `questions` holds the names of the questions that it is waiting for."""
 
-    task: Task
     questions: tuple[str, ...]
 
 
@@ -105,10 +94,9 @@ class PlanEnded(Struct, frozen=True):
     summary: results.PlanSummary
 
 
-class Consented(Struct, frozen=True):
+class Consented(TaskNotice, frozen=True):
     """The user has answered a confirmation question from this node. `text` is the question."""
 
-    task: Task
     text: str
     yes: bool
 
@@ -137,19 +125,16 @@ class LeaseMoved(Struct, frozen=True):
     to: PeerId
 
 
-class RunMoved(Struct, frozen=True):
+class RunMoved(TaskNotice, frozen=True):
     """This task's run has migrated to another lender."""
 
-    task: Task
 
-
-class Attached(Struct, frozen=True):
+class Attached(TaskNotice, frozen=True):
     """An interactive client has attached to this task, and can answer the agent's questions.
 
     The client waits up to `wait_s` seconds for the task's events.
     """
 
-    task: Task
     wait_s: int
 
 
@@ -162,16 +147,12 @@ class TasksRemoved(Struct, frozen=True):
     tasks: frozenset[str]
 
 
-class OwnerAsks(Struct, frozen=True):
+class OwnerAsks(TaskNotice, frozen=True):
     """The owner of a failed task's hosted agent has rerun the request, which now has a question for this node."""
 
-    task: Task
 
-
-class ChangeRequested(Struct, frozen=True):
+class ChangeRequested(TaskNotice, frozen=True):
     """A task has been identified as a change request to another project, or as a later turn of such a request."""
-
-    task: Task
 
 
 class OutcomesUsed(Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from lending.protocol.commands.task_commands import Id, Wait
+from lending.protocol.commands.task_commands import Id, TaskOperation, Wait
 from lending.protocol.messages.task_messages import BranchName, Comment
 from mesh.protocol.commands import ServiceOperation, operation
 
@@ -71,11 +71,9 @@ class SendReviewBack(ServiceOperation):
 
 @operation("task/review")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskReview(ServiceOperation):
+class TaskReview(TaskOperation):
     """Return the review status of a task's change."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     follow: bool = True
     """If the change was sent back, wait for its revision. If a later turn has continued it, report that turn."""
     wait_s: Wait = 0

@@ -403,24 +403,28 @@ class TaskRemove(ServiceOperation):
         return float(MAX_WAIT_S)
 
 
-@operation("task/output")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskGetOutput(ServiceOperation):
-    """Return the raw output of an ended task. If the output is large, return the directory that contains it."""
+class TaskOperation(ServiceOperation):
+    """The base class of the operations on one task."""
 
     task: Id
     """The task ID, or a prefix of it."""
+
+
+@operation("task/output")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskGetOutput(TaskOperation):
+    """Return the raw output of an ended task. If the output is large, return the directory that contains it."""
+
     peek: bool = False
     """Do not mark the result as fetched."""
 
 
 @operation("task/events")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskEvents(ServiceOperation):
+class TaskEvents(TaskOperation):
     """Return a task's events after a cursor."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     after: Cursor = 0
     """The `next` cursor of the previous response, or 0 to start from the beginning."""
     wait_s: Wait = 0
@@ -457,15 +461,13 @@ class TaskSay(ServiceOperation):
 
 @operation("task/answer")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskAnswer(ServiceOperation):
+class TaskAnswer(TaskOperation):
     """Answer a task's open question, or approve or reject its plan.
 
     An answer to a question from `task.ask` is refused unless it has the type that the question asks for.
     If the last turn ended with a plan, the decision starts a new turn, which is returned.
     """
 
-    task: Id
-    """The task ID, or a prefix of it."""
     id: Type | None = None
     """The ID of the question or plan. If null, the one that is open. Required for a worker's second and later
     questions, and to approve a question from the node itself."""
@@ -487,22 +489,18 @@ class TaskAnswer(ServiceOperation):
 
 @operation("task/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskShow(ServiceOperation):
+class TaskShow(TaskOperation):
     """Return one task."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     peek: bool = False
     """Do not mark the result as fetched."""
 
 
 @operation("task/wait")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskWait(ServiceOperation):
+class TaskWait(TaskOperation):
     """Return a task once it has ended or changed, or the timeout has expired."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     seen: int | None = None
     """The last `revision` that you saw. If set, return as soon as the task's revision differs."""
     wait_s: Wait = 30
@@ -516,11 +514,9 @@ class TaskWait(ServiceOperation):
 
 @operation("task/stream")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskStream(ServiceOperation):
+class TaskStream(TaskOperation):
     """Return the values that a task's agent has written after a cursor."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     after: StreamCursor = ""
     """The `cursor` of the last item that was received, or an empty string to start from the beginning."""
     wait_s: Wait = 0
@@ -536,24 +532,19 @@ class TaskStream(ServiceOperation):
 
 @operation("task/logs")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskLogs(ServiceOperation):
+class TaskLogs(TaskOperation):
     """Return the agent's log for a task."""
-
-    task: Id
-    """The task ID, or a prefix of it."""
 
 
 @operation("task/cancel")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskStop(ServiceOperation):
+class TaskStop(TaskOperation):
     """Cancel a task, or run the `on_cancel` handlers of a failed one. A cleanup task is returned unchanged.
 
     A request to a hosted agent stays open, with the warning `cancel_unconfirmed`, until its owner confirms. So does a
     task that is performing a once-only action, until its outcome is known.
     """
 
-    task: Id
-    """The task ID, or a prefix of it."""
     abandon_cleanup: bool = False
     """Stop the cleanup of a task that has already been cancelled. Its remaining handlers do not run."""
     abandon: bool = False

@@ -38,7 +38,6 @@ MAX_UNSETTLED_BYTES = 32 * MIB  # of input
 MAX_STORED_FILES = 20 * 1024 * MIB  # of open requests, and of unsuccessful ones that may be retried
 BYTES_PER_REQUEST = 4 * KIB  # a larger input counts as several of the day's requests, since an agent may store it
 RECOUNT_AFTER = seconds(60)
-MAX_RERUNS = 1000  # how many tasks with one key an acknowledgement confirms
 
 
 @dataclass(slots=True)

@@ -42,17 +42,11 @@ class Availability:
     def __init__(self, context: Context, ledger: Ledger) -> None:
         self._context = context
         self._ledger = ledger
-        self._zone = Zone()
+        self.zone = Zone()
         self._pauses: dict[tuple[PeerId, str], Pause] = {}  # per borrower, so that one cannot pause the others
         self.draining = False
         self.drained_until: Instant = 0  # the end of the last drain
         self.stops_ms = 0  # while a clean stop waits for once-only actions, the latest end of that wait
-
-    def set_draining(self, draining: bool) -> None:
-        self.draining = draining
-
-    def set_zone(self, utc_offset_s: int, shifts: tuple[tuple[int, int], ...] = ()) -> None:
-        self._zone = Zone(utc_offset_s, shifts)
 
     def pause(self, peer: PeerId, pool: Pool, now: Instant, *, is_resumed: bool = False) -> Pause | None:
         """Return the pause that keeps `peer` from using the pool now, if any.
@@ -82,13 +76,13 @@ class Availability:
         """Return True if the pool's schedule allows `peer` to use it now."""
         if not pool.available or peer == self._context.me.peer:
             return True
-        return parse_schedule(pool.available).is_open(self._zone.local_s(self._context.wall_ms(now) // 1000))
+        return parse_schedule(pool.available).is_open(self.zone.local_s(self._context.wall_ms(now) // 1000))
 
     def changes_ms(self, pool: Pool, now: Instant) -> int | None:
         """Return when the pool next opens or closes."""
         if not pool.available:
             return None
-        at_s = parse_schedule(pool.available).next_change_s(self._context.wall_ms(now) // 1000, self._zone)
+        at_s = parse_schedule(pool.available).next_change_s(self._context.wall_ms(now) // 1000, self.zone)
         return None if at_s is None else at_s * 1000
 
     def hours_from(self, peer: PeerId, pool: Pool, wall_ms: int) -> tuple[int, int | None]:
@@ -98,7 +92,7 @@ class Availability:
         """
         if not pool.available or peer == self._context.me.peer:
             return wall_ms, None
-        schedule, zone, opens_s = parse_schedule(pool.available), self._zone, wall_ms // 1000
+        schedule, zone, opens_s = parse_schedule(pool.available), self.zone, wall_ms // 1000
         if not schedule.is_open(zone.local_s(opens_s)):
             opens_s = schedule.next_change_s(opens_s, zone) or opens_s
         closes_s = schedule.next_change_s(opens_s, zone)
@@ -139,7 +133,7 @@ class Availability:
 
     def _clock(self, wall_ms: int) -> str:
         """Format a time like "Mon 19:00 UTC+02:00"."""
-        offset_s = self._zone.local_s(wall_ms // 1000) - wall_ms // 1000
+        offset_s = self.zone.local_s(wall_ms // 1000) - wall_ms // 1000
         day, time_s = divmod(wall_ms // 1000 + offset_s, DAY_S)
         zone = f"{'+' if offset_s > 0 else '-'}{_hours(abs(offset_s))}" if offset_s else ""
         return f"{_WEEKDAYS[day % 7]} {_hours(time_s)} UTC{zone}"

@@ -48,7 +48,6 @@ from lending.protocol.effects.agent_io import (
     models_of,
 )
 from lending.protocol.lender.availability import DRAINING_REASON
-from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.negotiation.bookings import LentBookings
 from lending.protocol.lender.negotiation.calendar import SHORTEST_MS
 from lending.protocol.lender.notices import BookingUsed, Reconfigured
@@ -99,7 +98,7 @@ class Lending(Service):
         self._direct = ToBorrowers(context, direct)
         self._lender = parts
         self._roster = parts.roster
-        self._entitlement = parts.entitlement
+        self.entitlement = parts.entitlement
         self._offers = parts.offers
         self._calendar = parts.calendar
         self._runs = runs
@@ -108,10 +107,6 @@ class Lending(Service):
         self._windows: dict[tuple[PeerId, str, int], Window | None] = {}  # see `_next_window`
         self._windows_until: Instant = 0
         self._followed = directive_table()  # the decisions seen at the last check
-
-    @property
-    def entitlement(self) -> Entitlement:
-        return self._entitlement
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -182,7 +177,7 @@ class Lending(Service):
     # reports
 
     def warnings(self, now: Instant) -> list[str]:
-        return list(self._entitlement.warnings())
+        return list(self.entitlement.warnings())
 
     def workload(self) -> Mapping[str, int]:
         return {
@@ -292,7 +287,7 @@ class Lending(Service):
     def _answer(self, peer: PeerId, request: LeaseRequest, now: Instant, out: Outbox) -> LeaseGrant | LeaseRefusal:
         if (absent := self._without_conversation(peer, request)) is not None:
             return absent
-        entitlement, refusal = self._entitlement, partial(LeaseRefusal, request.correlation)
+        entitlement, refusal = self.entitlement, partial(LeaseRefusal, request.correlation)
         decided = entitlement.decided(peer, request, now)
         if decided is None and (why := entitlement.refusal(peer, request.type, request.budget_milli)):
             return refusal(busy=False, reason=why)
@@ -356,7 +351,7 @@ class Lending(Service):
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         spare = self._roster.shared.unused_slots(type_, self._roster.swarm_key(peer))
-        return agents[: max(0, self._entitlement.room(peer, booked=True) * agents[0].pool.concurrency + spare)]
+        return agents[: max(0, self.entitlement.room(peer, booked=True) * agents[0].pool.concurrency + spare)]
 
     def _grant_all(
         self, agents: list[Agent], peer: PeerId, request: LeaseRequest, longest_s: int, now: Instant, out: Outbox
@@ -377,7 +372,7 @@ class Lending(Service):
         self, agent: Agent, peer: PeerId, request: LeaseRequest, duration_s: int, now: Instant, out: Outbox
     ) -> Lease:
         agent.counter += 1
-        cost_milli, booking = self._entitlement.cost_milli(peer, agent.pool), self._calendar.booking_of(agent)
+        cost_milli, booking = self.entitlement.cost_milli(peer, agent.pool), self._calendar.booking_of(agent)
         lease = Lease(
             id=self._context.rng.bytes(16),
             agent=agent.name,
@@ -387,7 +382,7 @@ class Lending(Service):
             duration_s=duration_s,
         )
         lent = self._lent(lease, agent, peer, now)
-        lent.caller = self._entitlement.caller_of(peer, request)
+        lent.caller = self.entitlement.caller_of(peer, request)
         lent.decision, lent.budget_milli = request.decision, request.budget_milli
         lent.priority = min(request.priority, len(PRIORITIES) - 1)
         lent.context = request.context.decode(errors="replace")
@@ -442,7 +437,7 @@ class Lending(Service):
 
     def _on_renew(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
         lent = self._roster.leases[renewal.lease]
-        lives = now < lent.stops_by if lent.run else now < lent.promised and self._entitlement.may_keep(lent)
+        lives = now < lent.stops_by if lent.run else now < lent.promised and self.entitlement.may_keep(lent)
         if lives:
             self._watch(lent, now)
         self._answer_renewal(peer, renewal, lives, now, out)
@@ -518,8 +513,8 @@ class Lending(Service):
         own = msgspec.structs.replace(
             lease,
             agent=agent.name,
-            cost_milli=self._entitlement.cost_milli(borrower, agent.pool),
-            duration_s=self._entitlement.longest_s(borrower, lease.duration_s),
+            cost_milli=self.entitlement.cost_milli(borrower, agent.pool),
+            duration_s=self.entitlement.longest_s(borrower, lease.duration_s),
         )
         lent = self._lent(own, agent, borrower, now)
         self._roster.open(lent, LentState.RESERVED, out, now)
@@ -540,7 +535,7 @@ class Lending(Service):
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         """Apply a new pool configuration."""
         self._roster.configure(notice.pools, notice.blocked)
-        self._entitlement.blocks.update(out)
+        self.entitlement.blocks.update(out)
         self._lender.availability.reconfigured()
         out.notify(Reconfigured())
         self._lender.metering.share(now, out)
@@ -553,10 +548,10 @@ class Lending(Service):
         """
         self._lender.destinations.publish(now, out)
         for lent in list(self._roster.leases.values()):
-            distrusted = self._entitlement.blocks.why_distrusted(self._entitlement.swarm_of(lent.borrower))
-            if distrusted and not self._entitlement.may_borrow(lent.borrower, lent.agent.pool):
+            distrusted = self.entitlement.blocks.why_distrusted(self.entitlement.swarm_of(lent.borrower))
+            if distrusted and not self.entitlement.may_borrow(lent.borrower, lent.agent.pool):
                 self.end(lent, "the lender no longer allows your swarm to borrow its agents", now, out)
-            elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
+            elif not self.entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
                 self.end(lent, "the lender no longer offers this agent", now, out)
         self._publish(now, out)
 

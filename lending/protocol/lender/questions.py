@@ -51,7 +51,7 @@ class _Question(NamedTuple):
 class Questions:
     """Tracks all runs' unanswered requests to their borrowers."""
 
-    def __init__(self, context: Context, direct: Direct, flush_stream: FlushStream = lambda *_: (0, 0)) -> None:
+    def __init__(self, context: Context, direct: Direct, flush_stream: FlushStream) -> None:
         self._context = context
         self._direct = direct
         self.grants = HeldGrants(context, direct)

@@ -221,7 +221,7 @@ class Arriving(NamedTuple):
 class Roster:
     """The lender's in-memory state: pools, agents, leases and runs."""
 
-    def __init__(self, context: Context, is_calling: Callable[[Run], bool] = lambda run: False) -> None:
+    def __init__(self, context: Context, is_calling: Callable[[Run], bool]) -> None:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
         self.blocked: tuple[str, ...] = ()  # swarm names and IDs

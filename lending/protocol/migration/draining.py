@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from lending.protocol.commands.task_commands import Drain
+from lending.protocol.common.schedule import Zone
 from lending.protocol.effects.agent_io import AllowWarm, LocalTime, PoolsChanged
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
@@ -90,7 +91,7 @@ class Draining(Service):
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is not RecordKind.DRAIN:
             return False
-        self._availability.set_draining(cbor.decode_as(body, Drained).draining)
+        self._availability.draining = cbor.decode_as(body, Drained).draining
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -112,14 +113,14 @@ class Draining(Service):
         self._look(now, out)
 
     def _local_time(self, notice: LocalTime, now: Instant, out: Outbox) -> None:
-        self._availability.set_zone(notice.utc_offset_s, notice.shifts)
+        self._availability.zone = Zone(notice.utc_offset_s, notice.shifts)
         out.notify(Reconfigured())
         self._look(now, out)
 
     def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
         if self._availability.draining:
             self._availability.drained_until = now
-        self._availability.set_draining(not operation.undo)
+        self._availability.draining = not operation.undo
         out.notify(Reconfigured())
         out.persist(RecordKind.DRAIN, cbor.encode_struct(Drained(not operation.undo)))
         out.add(Instruct(order=AllowWarm(allowed=operation.undo)))

@@ -28,6 +28,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from lending.protocol.borrower.api.replies import Refused, refusable
 from lending.protocol.borrower.leases.borrowing import Borrowing
 from lending.protocol.borrower.leases.offers import Requirements
 from lending.protocol.commands.task_commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
@@ -208,8 +209,8 @@ class Moves(Service):
         return {
             MoveAgent: self._move_agent,
             GetMoves: self._show,
-            CancelMove: self._cancel,
-            ReclaimMove: self._reclaim,
+            CancelMove: refusable(self._cancel),
+            ReclaimMove: refusable(self._reclaim),
         }
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -358,7 +359,8 @@ class Moves(Service):
         """
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
         members = self._context.me.swarm, *self._context.others()  # blocked ones too, so that a refusal names them
-        offers.update(self._borrowing.offers(Requirements("", request.type, swarms=members, despite_block=members)))
+        want = Requirements("", request.type, swarms=members, despite_block=members)
+        offers.update(self._borrowing.offers.matching(want))
         swarm = None if wanted is None else swarm_named(self._context.chain, wanted)
         return [row for row in offers.items() if swarm in (None, self._context.swarm_of(row[0]))]
 
@@ -382,8 +384,7 @@ class Moves(Service):
         """Handle an unresponsive destination: try another node if no files have been sent yet, otherwise abort."""
         if move.step is Step.VALIDATE:
             assert move.destination is not None, "the migration must have a destination"
-            abort = MoveAbort(move=move.id, reason="the source node is trying a different destination")
-            self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
+            self._send_abort(move.destination, move.id, "the source node is trying a different destination", now, out)
             move.tried[move.destination] = why
             self._ask_next(move, now, out)
         else:
@@ -398,8 +399,10 @@ class Moves(Service):
 
         This happens if this node restarted or was disconnected when the move ended.
         """
-        abort = MoveAbort(move=copied.move, reason="the agent remains at the source")
-        self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
+        self._send_abort(peer, copied.move, "the agent remains at the source", now, out)
+
+    def _send_abort(self, peer: PeerId, move: bytes, why: str, now: Instant, out: Outbox) -> None:
+        self._direct.send(peer, MessageType.MOVE_ABORT, MoveAbort(move=move, reason=why), now, out)
 
     def _on_answer(self, peer: PeerId, answer: MoveAnswer, now: Instant, out: Outbox) -> None:
         move = self._moves[answer.move]
@@ -454,13 +457,7 @@ class Moves(Service):
     def _on_copied(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
         move = self._moves[copied.move]
         if move.handoff is not None and move.handoff.over:  # the sender has lost its record of the handoff
-            self._direct.send(
-                peer,
-                MessageType.MOVE_ABORT,
-                MoveAbort(move=move.id, reason="the migration has already ended"),
-                now,
-                out,
-            )
+            self._send_abort(peer, move.id, "the migration has already ended", now, out)
             return
         if move.step not in (Step.PREPARE, Step.TRANSFER) or (work := self._work_or_abort(move, now, out)) is None:
             return
@@ -533,7 +530,7 @@ class Moves(Service):
         move.pause = 0 if move.stopped_at is None else now - move.stopped_at
         self._context.timers.cancel(("handoff", move.id))
         self._context.counters["moves_done"] += 1
-        self._clean_up(move, now, out)
+        self._clean_up(move, out)
 
     def _abort(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
         """Abort the move, and resume the agent here. Allowed only before HANDOFF."""
@@ -541,16 +538,15 @@ class Moves(Service):
         if move.state is not MoveState.MOVING:
             return
         if move.destination is not None:
-            abort = MoveAbort(move=move.id, reason=why)
-            self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
+            self._send_abort(move.destination, move.id, why, now, out)
         if move.stopped_at is not None and not move.conversation:
             out.add(Instruct(order=ThawRun(run=move.run)))
         move.work, move.cause = None, why
         self._enter(move, MoveState.ABORTED, out)
         self._context.counters["moves_aborted"] += 1
-        self._clean_up(move, now, out)
+        self._clean_up(move, out)
 
-    def _clean_up(self, move: Move, now: Instant, out: Outbox) -> None:
+    def _clean_up(self, move: Move, out: Outbox) -> None:
         self._context.timers.cancel(("move", move.id))
         for root in move.offered:
             if move.destination is not None:
@@ -666,22 +662,18 @@ class Moves(Service):
         rows = [self.row(move) for move in self._moves.values() if move.id.hex().startswith(beginning)]
         out.reply(request_id, Success(result=results.Moves(migrations=rows)))
 
-    def _find(self, request_id: int, beginning: str, out: Outbox) -> Move | None:
+    def _find(self, beginning: str) -> Move:
         found = [move for move in self._moves.values() if move.id.hex().startswith(beginning)]
         if len(found) == 1:
             return found[0]
         message = f"{len(found) or 'no'} migrations match the ID {beginning}: see `zenmesh migration list`"
-        out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
-        return None
+        raise Refused(FailureKind.USAGE, message)
 
     def _cancel(self, request_id: int, operation: CancelMove, now: Instant, out: Outbox) -> None:
-        move = self._find(request_id, operation.move, out)
-        if move is None:
-            return
+        move = self._find(operation.move)
         if move.state is not MoveState.MOVING or move.handoff is not None:
             message = f"the migration can no longer be cancelled: it is {move.state} at step {move.step}"
-            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
-            return
+            raise Refused(FailureKind.REJECTED, message)
         self._abort(move, "the migration was cancelled", now, out)
         out.reply(request_id, Success(result=self.row(move)))
 
@@ -691,13 +683,10 @@ class Moves(Service):
         This is never done automatically, because only the operator can know that the destination will never run the
         agent.
         """
-        move = self._find(request_id, operation.move, out)
-        if move is None:
-            return
+        move = self._find(operation.move)
         if move.handoff is None or move.state is not MoveState.UNCERTAIN:
             message = f"only an UNCERTAIN migration can be reclaimed: this one is {move.state} at step {move.step}"
-            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
-            return
+            raise Refused(FailureKind.REJECTED, message)
         self._write_off(move, move.handoff, f"{move.to} was declared lost, so the task will be restarted", now, out)
         out.reply(request_id, Success(result=self.row(move)))
 
@@ -713,4 +702,4 @@ class Moves(Service):
         if not handoff.over:
             move.cause = why
             self._enter(move, MoveState.ABORTED, out)
-            self._clean_up(move, now, out)
+            self._clean_up(move, out)

@@ -77,7 +77,7 @@ class Reporting(Service):
         context: Context,
         lending: Lending,
         work: Callable[[], Mapping[str, int]],
-        agents: Callable[[PeerId], ReportedAgents] = lambda peer: ReportedAgents(()),
+        agents: Callable[[PeerId], ReportedAgents],
     ) -> None:
         self._context = context
         self._lending = lending

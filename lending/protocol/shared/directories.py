@@ -9,7 +9,7 @@ An agent is never told that its progress is stored, so a leader that lacks a dir
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
 from lending.protocol.shared.entries import Change, ChangeKind, ChangeReader
@@ -210,9 +210,6 @@ class FleetFiles:
 
     def served(self, root: bytes, peer: PeerId) -> int:
         return self._files.served(root, peer)
-
-    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        pass
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
         pass

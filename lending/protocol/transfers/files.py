@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from mesh.protocol.core.timers import Call
@@ -54,14 +54,10 @@ class Files(Protocol):
         """Return how many bytes of the directory were sent to `peer` since it was offered."""
         ...
 
-    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        """Set the directories that `owner` needs. A directory that no owner needs may be deleted."""
-        ...
-
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
         """Register `find`, a callback that lists the directories that `owner` needs.
 
-        If the callback raises StoreError, no directories are deleted.
+        A directory that no owner needs may be deleted. If the callback raises StoreError, none are.
         """
         ...
 

@@ -21,7 +21,7 @@ A peer can fetch only the directories that were offered to it. The sending rate 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -156,7 +156,6 @@ class Transfers(Service):
         self._sources: dict[PeerId, _Source] = {}
         self._clients: dict[PeerId, _Client] = {}
         self._bases = Bases()
-        self._kept: dict[str, tuple[bytes, ...]] = {}
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
         self._arrived = MissingFound(root=b"")  # the last directory that was completed
         self._storing = 0  # chunks that arrived but are not on disk yet
@@ -207,9 +206,6 @@ class Transfers(Service):
     def served(self, root: bytes, peer: PeerId) -> int:
         client = self._clients.get(peer)
         return 0 if client is None else client.served.get(root, 0)
-
-    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        self._kept[owner] = tuple(roots)
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
         self._finders[owner] = find
@@ -408,12 +404,8 @@ class Transfers(Service):
         if len(fetch.sources) > 1 and liar in fetch.sources:
             fetch.sources.remove(liar)
         elif liar in fetch.sources:
-            self._finish(
-                fetch,
-                f"{self._context.name_of_peer(liar)} sent data that does not match the directory it offered",
-                now,
-                out,
-            )
+            why = f"{self._context.name_of_peer(liar)} sent data that does not match the directory it offered"
+            self._finish(fetch, why, now, out)
 
     def _requeue(self, fetch: _Fetch) -> None:
         """Mark the outstanding chunks to be requested again."""
@@ -547,8 +539,7 @@ class Transfers(Service):
 
     def _needed(self, now: Instant) -> set[bytes]:
         """Return the directories that must be kept. Raises StoreError."""
-        needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
-        needed |= {root for client in self._clients.values() for root in client.offered}
+        needed = set(self._fetches) | {root for client in self._clients.values() for root in client.offered}
         return needed | {root for find in self._finders.values() for root in find(now)}
 
     def _queue_deletion(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:

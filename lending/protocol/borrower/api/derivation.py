@@ -18,6 +18,8 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Limits
 from lending.protocol.messages.task_messages import MAX_REVISIONS
 from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from wire.time import Instant
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting, inherit
 
@@ -69,8 +71,22 @@ def derive_replacement(task: Task, last: Task) -> None:
     task.budget.count_replaced(last)
 
 
-def derive_rerun(task: Task, failed: Task) -> None:
-    """Give the task that `task/retry` starts all the settings that `failed` was submitted with."""
+def derive_rerun(context: Context, failed: Task, now: Instant, *, cleans_up: str = "") -> Task:
+    """Return a retry or a cleanup of a fully loaded task, with the same key, input and settings."""
+    task = Task(
+        id=context.rng.bytes(16).hex(),
+        number=0,
+        key=failed.key,
+        type=failed.type,
+        input=failed.input,
+        submitted_ms=context.wall_ms(now),
+        raw=failed.raw,
+        input_files=failed.input_files,
+        files=failed.files,
+        reuses_key=True,
+        trace_context=failed.trace_context,
+        cleans_up=cleans_up,
+    )
     for setting in _STORED:
         set_setting(task, setting, get_setting(failed, setting))
     task.retries += failed.retries_used
@@ -100,6 +116,7 @@ def derive_rerun(task: Task, failed: Task) -> None:
     if terms.while_trusted:
         task.terms = structs.replace(task.terms, while_trusted=terms.while_trusted)
     copy_schedule(task, failed)
+    return task
 
 
 def charge_to(task: Task, requester: Task, limits: Limits) -> None:

@@ -26,7 +26,7 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.obstacles import LEASE_ENDED
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.steps.replay_warnings import list_replay_warnings
-from lending.protocol.commands.task_commands import Id, Key, TaskState
+from lending.protocol.commands.task_commands import Id, Key, TaskOperation, TaskState
 from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
@@ -54,11 +54,8 @@ class TaskFind(ServiceOperation):
 
 @operation("task/input")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskGetInput(ServiceOperation):
+class TaskGetInput(TaskOperation):
     """Return a task's full input. If the input is large, return the directory that contains it."""
-
-    task: Id
-    """The task ID, or a prefix of it."""
 
 
 @operation("task/retry")
@@ -203,20 +200,7 @@ class Reruns(TaskService):
             raise Refused(FailureKind.REJECTED, why)
         if failed.lease is not None and self._tasks.borrowing.find(failed.lease) is None:
             raise Refused(FailureKind.REJECTED, LEASE_ENDED)
-        task = Task(
-            id=self._context.rng.bytes(16).hex(),
-            number=0,
-            key=failed.key,
-            type=failed.type,
-            input=self._answers.whole(failed).input,
-            submitted_ms=self._context.wall_ms(now),
-            raw=failed.raw,
-            input_files=failed.input_files,
-            files=failed.files,
-            reuses_key=True,
-            trace_context=failed.trace_context,
-        )
-        derive_rerun(task, failed)
+        task = derive_rerun(self._context, self._answers.whole(failed), now)
         task.cleans_up = failed.cleans_up
         task.describe()
         self._submission.check_new(task, now)

@@ -14,11 +14,11 @@ from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect, Task
 from lending.protocol.borrower.sessions.records import SessionRecords
 from lending.protocol.borrower.sessions.superseded import superseded_inputs
-from lending.protocol.commands.task_commands import Id
+from lending.protocol.commands.task_commands import TaskOperation
 from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.large_steps import is_part, parse_reference
-from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.commands import FailureKind, operation
 from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.names import unique_name
 from mesh.protocol.core.service import OnCommand
@@ -36,11 +36,9 @@ PAGE_RECORDS = 1000
 
 @operation("task/steps")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReadSteps(ServiceOperation):
+class ReadSteps(TaskOperation):
     """Return a task's stored steps, for `zenmesh task replay`. Only a hosted agent's owner has those of its tasks."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     after: str | None = None
     """The `next` of the previous page."""
 

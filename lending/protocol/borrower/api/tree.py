@@ -33,11 +33,11 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect, Task
 from lending.protocol.borrower.steps.step_errors import FailureReader
 from lending.protocol.borrower.steps.subtask_steps import call_key
-from lending.protocol.commands.task_commands import Id, TaskState
+from lending.protocol.commands.task_commands import TaskOperation, TaskState
 from lending.protocol.costs.spending import Usage
 from lending.protocol.effects.archive_io import STEP_PREFIX, Search
 from lending.protocol.messages.large_steps import is_part
-from mesh.protocol.commands import ServiceOperation, operation
+from mesh.protocol.commands import operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
@@ -56,11 +56,8 @@ _TRACEBACK = "Traceback (most recent call last):\n"
 
 @operation("task/tree")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShowTree(ServiceOperation):
+class ShowTree(TaskOperation):
     """Return a task's tree of attempts, steps, questions and subtasks, with its total cost."""
-
-    task: Id
-    """The task ID, or a prefix of it."""
 
 
 class _Branch(NamedTuple):

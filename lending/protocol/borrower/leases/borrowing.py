@@ -30,7 +30,6 @@ from lending.protocol.messages.task_messages import (
     LeaseRelease,
     LeaseRenew,
     LeaseState,
-    Offer,
 )
 from mesh.protocol.commands import Failure
 from mesh.protocol.core.context import Context
@@ -71,7 +70,7 @@ class Borrowing(Service):
         self._context = context
         self._direct = direct
         self._own_problem = own_problem  # returns why this node's agents of a type cannot work
-        self._offers = offers
+        self.offers = offers
         self.requests = requests
         self.bookings = HeldBookings(context, direct, requests.forecast)
         self._woke: Instant | None = None
@@ -155,22 +154,19 @@ class Borrowing(Service):
     def leases_of(self, peer: PeerId) -> list[BorrowedLease]:
         return [borrowed for borrowed in self._leases.values() if borrowed.lender == peer]
 
-    def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        return self._offers.matching(want)
-
     def may_be_offered_soon(self, type_: str, now: Instant) -> bool:
         """Return True if nobody has offered this agent type, but the first offers are still arriving."""
-        return not (self._offers.are_complete(now) or any(offer.type == type_ for _, offer in self._offers))
+        return not (self.offers.are_complete(now) or any(offer.type == type_ for _, offer in self.offers))
 
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available, including any problem with a local agent."""
-        own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
-        return "; ".join(filter(None, [self.requests.own_refusal(want) or self._offers.why_waiting(want), own]))
+        own = self._own_problem(want.type) if self._context.me.peer in self.offers.candidates(want) else ""
+        return "; ".join(filter(None, [self.requests.own_refusal(want) or self.offers.why_waiting(want), own]))
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
         """If no lender offers this agent type, return a failure that lists the available types."""
         unknown = None if swarm is None else unknown_swarm(self._context, swarm)
-        return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
+        return unknown or self.offers.refusal(Requirements("", type_, swarm=swarm), now)
 
     def held(self) -> list[BorrowedLease]:
         """Return the long-lived leases, which this node keeps even while they have no task to run."""
@@ -192,7 +188,7 @@ class Borrowing(Service):
         The newest spare lease is preferred, so that those that are not needed expire.
         """
         held = [borrowed for borrowed in self._held.values() if not borrowed.run]
-        spare = (one for one in reversed(self._spare.values()) if not self._offers.has_better(want, one.lender))
+        spare = (one for one in reversed(self._spare.values()) if not self.offers.has_better(want, one.lender))
         return next((borrowed for borrowed in chain(held, spare) if self.fits(borrowed, want)), None)
 
     def fits(self, borrowed: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
@@ -208,15 +204,15 @@ class Borrowing(Service):
             or not self._direct.reaches(borrowed.lender)
         ):
             return False
-        if not self._offers.allows(want, borrowed.lender, borrowed.lease.cost_milli):
+        if not self.offers.allows(want, borrowed.lender, borrowed.lease.cost_milli):
             return False
         if asked or want.lease is not None:
             return True
         if want.conversation and (borrowed.held is None or want.avoid):
             return False  # request a new lease: only the lender's answer shows if the conversation has moved
-        candidates = self._offers.candidates(want)
+        candidates = self.offers.candidates(want)
         if borrowed.lender not in candidates:
-            offer = self._offers.of(borrowed.lender, borrowed.type)
+            offer = self.offers.of(borrowed.lender, borrowed.type)
             return borrowed.held is not None and not candidates and not (offer and offer.paused)
         others = any(offer.free for peer, offer in candidates.items() if peer != borrowed.lender)
         return borrowed.lender != want.avoid or not others
@@ -227,14 +223,14 @@ class Borrowing(Service):
         The outcome arrives later as a `Granted` or `Declined` notice. Spare leases of other types are kept, unless
         they may count towards a limit because of which a lender has recently refused this type.
         """
-        if any(self._offers.denies(peer, want.type) for peer, _ in self._offers.matching(want)):
+        if any(self.offers.denies(peer, want.type) for peer, _ in self.offers.matching(want)):
             self._limited_until[want.type] = now + REUSE
         is_limited = want.caller or now < self._limited_until.get(want.type, now)
         for spare in list(self._spare.values()):
             if is_limited or spare.type == want.type:
                 self.release(spare, now, out)
-            if spare.type != want.type and self._offers.denies(spare.lender, want.type):
-                self._offers.adjust(spare.lender, want.type, 1)  # ask before the other type uses the room again
+            if spare.type != want.type and self.offers.denies(spare.lender, want.type):
+                self.offers.adjust(spare.lender, want.type, 1)  # ask before the other type uses the room again
         if self._ask_booked(want, now, out) or self.requests.ask(want, now, out):
             return True
         # The preferred lender is busy.
@@ -248,7 +244,7 @@ class Borrowing(Service):
         """Count the unused agents in the open bookings that meet these requirements."""
         wall_ms, bookings = self._context.wall_ms, self.requests.forecast.bookings.values()
         booked = [one for one in bookings if one.type == want.type and one.is_open(wall_ms(now))]
-        lenders = self._offers.candidates(want) if booked and want.lease is None else {}
+        lenders = self.offers.candidates(want) if booked and want.lease is None else {}
         unused: Counter[PeerId] = Counter()
         for lender in dict.fromkeys(one.lender for one in booked if one.lender in lenders):
             there = [one for one in booked if one.lender == lender]
@@ -293,7 +289,7 @@ class Borrowing(Service):
 
     def _relocate(self, borrowed: BorrowedLease, lender: PeerId, now: Instant, out: Outbox) -> None:
         borrowed.lender, borrowed.yields = lender, False
-        if (offer := self._offers.of(lender, borrowed.type)) is not None:
+        if (offer := self.offers.of(lender, borrowed.type)) is not None:
             borrowed.lease = msgspec.structs.replace(borrowed.lease, cost_milli=offer.cost_milli)
         if borrowed.held is not None:
             borrowed.held = msgspec.structs.replace(borrowed.held, lease=borrowed.lease, lender=lender)
@@ -340,7 +336,7 @@ class Borrowing(Service):
         self._forget(borrowed, "released", out)
         self._direct.send(borrowed.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=borrowed.lease.id), now, out)
         if not (others_wait or borrowed.caller):
-            self._offers.adjust(borrowed.lender, borrowed.type, 1)
+            self.offers.adjust(borrowed.lender, borrowed.type, 1)
 
     # acquiring a lease
 

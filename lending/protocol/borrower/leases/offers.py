@@ -100,8 +100,8 @@ class ReceivedOffers:
         context: Context,
         direct: Direct,
         trusts: Callable[[SwarmId | None], bool],
-        why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: "",
-        lent_to_others: Callable[[], list[tuple[PeerId, str]]] = list,
+        why_distrusted: Callable[[SwarmId | None], str],
+        lent_to_others: Callable[[], list[tuple[PeerId, str]]],
     ) -> None:
         self._context = context
         self._direct = direct

@@ -57,6 +57,7 @@ class Reservations(Service):
         self._offers = offers
         self._borrowing = borrowing
         self._requests = borrowing.requests
+        self.bookings = borrowing.bookings
         self._orders: dict[int, _Order] = {}  # by request ID, while waiting for a lender's answer
         self._waiting: dict[int, _Order] = {}  # by request ID, while waiting for a free agent
         self._followed = directive_table()  # the decisions seen at the last check
@@ -153,9 +154,6 @@ class Reservations(Service):
     def rows(self) -> list[results.Lease]:
         """Return the held leases as rows for display."""
         return [self._row(borrowed) for borrowed in self._borrowing.held()]
-
-    def booking_rows(self, now: Instant) -> list[results.Booking]:
-        return self._borrowing.bookings.rows(now)
 
     def _row(self, borrowed: BorrowedLease) -> results.Lease:
         priority = lease_priority(self._context.chain, borrowed.lease.id, borrowed.priority)

@@ -7,19 +7,17 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from lending.protocol.commands.task_commands import Cursor, Id, Key
+from lending.protocol.commands.task_commands import Cursor, Key, TaskOperation
 from lending.protocol.common.hints import Hints
-from mesh.protocol.commands import ServiceOperation, operation, rule
+from mesh.protocol.commands import operation, rule
 from zenmesh.agent_contract import INVALID_MESSAGE_NAME, MESSAGE_NAME
 
 
 @operation("task/send")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskSend(ServiceOperation):
+class TaskSend(TaskOperation):
     """Store a message for a task that has not ended. Its worker takes it with `task.receive`, now or later."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     name: Annotated[str, rule(INVALID_MESSAGE_NAME, pattern=MESSAGE_NAME)]
     """The name that the worker passes to `task.receive`. Messages with the same name are received in order."""
     value: bytes = b"null"
@@ -32,11 +30,9 @@ class TaskSend(ServiceOperation):
 
 @operation("task/messages")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ListMessages(ServiceOperation):
+class ListMessages(TaskOperation):
     """List the messages that were sent to a task, oldest first, and whether it has received them."""
 
-    task: Id
-    """The task ID, or a prefix of it."""
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """The maximum number of messages to return."""
     after: Cursor | None = None

@@ -39,7 +39,7 @@ from lending.protocol.borrower.questions.rows import listed_question, question_e
 from lending.protocol.borrower.questions.typed_text import decode_json
 from lending.protocol.borrower.records.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
-from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskState, Type
+from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskOperation, TaskState, Type
 from lending.protocol.common.task_events import Answered, escaped
 from lending.protocol.effects.agent_io import StepQuestion, StepResult
 from lending.protocol.messages.step_messages import StepRequest
@@ -89,14 +89,12 @@ class ListQuestions(ServiceOperation):
 
 @operation("question/shown")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShownQuestion(ServiceOperation):
+class ShownQuestion(TaskOperation):
     """Record or look up which question was last shown to the client that submitted a task.
 
     This is for gateways such as `zenmesh a2a`, whose clients answer without a question ID.
     """
 
-    task: Id
-    """The task ID, or a prefix of it."""
     id: Type | None = None
     """The ID of the question that is being shown. If null, nothing is recorded."""
 

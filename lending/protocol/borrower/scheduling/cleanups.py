@@ -122,32 +122,16 @@ class Cleanups(TaskService):
         return why_no_input(self._store, failed, now)
 
     def _start(self, cancelled: Task, now: Instant, out: Outbox) -> None:
-        wall_ms = self._context.wall_ms(now)
-        task = Task(
-            id=self._context.rng.bytes(16).hex(),
-            number=0,
-            key=cancelled.key,
-            type=cancelled.type,
-            input=cancelled.input,
-            submitted_ms=wall_ms,
-            raw=cancelled.raw,
-            input_files=cancelled.input_files,
-            reuses_key=True,
-            summary=cancelled.summary,
-            digest=cancelled.digest,
-            trace_context=cancelled.trace_context,
-            cleans_up=cancelled.id,
-        )
-        derive_rerun(task, cancelled)
+        task = derive_rerun(self._context, cancelled, now, cleans_up=cancelled.id)
+        task.summary, task.digest, task.repo = cancelled.summary, cancelled.digest, cancelled.repo
         if cancelled.parent:
             task.terms = replace(task.terms, start=start_of_cleanup(self._store, cancelled, self._context.me.swarm))
-        task.files, task.repo = cancelled.files, cancelled.repo
         task.after, task.blocked = cancelled.after, bool(cancelled.after)
         task.retries, task.deadline_ms, task.in_batch = RETRIES, None, ""
         if task.lease is not None and self._tasks.borrowing.find(task.lease) is None:
             task.lease = None
         if cancelled.attempts and not cancelled.attempts[-1].answered:
-            task.not_before_ms = wall_ms + STOP_MS  # so that no handler overlaps with the last step
+            task.not_before_ms = task.submitted_ms + STOP_MS  # so that no handler overlaps with the last step
         with suppress(StepLimit):  # tells the worker of a later task with this key that the steps have been undone
             self._steps.put(cancelled, CANCELLED, StepResult(b"null", kind="history"), now, out)
         cancelled.warn(Code.CLEANUP_STARTED, f"its on_cancel handlers run as task {task.id[:8]}")
