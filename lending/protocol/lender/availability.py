@@ -108,13 +108,6 @@ class Availability:
         limits = Limits(pool.tokens_per_day or None, micro_usd(pool.usd_per_day) or None, pool.unpriced_quota or None)
         return Quota((self._context.swarm_behind(peer) or b"").hex(), day, limits, spent)
 
-    def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
-        """Return the number of tokens left in today's quota, or None if there is no token quota."""
-        quota = self.quota(peer, pool, now)
-        return (
-            None if quota is None or quota.limits.tokens is None else max(0, quota.limits.tokens - quota.spent.total)
-        )
-
     def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
         """Pause this borrower's use of the pool after an upstream API error that the task did not cause."""
         until_ms = self._context.wall_ms(now) + wait_s * 1000
