@@ -12,15 +12,17 @@ from pathlib import Path
 import pytest
 
 from tests.support.documents import ROOT, documents
+from tests.support.earlier import unpack
+from tests.support.releases import COMMITS
 
 pytestmark = pytest.mark.processes
 
 
-def run(script: str, scratch: Path) -> subprocess.CompletedProcess[str]:
+def run(script: str, scratch: Path, root: Path = ROOT, code: int = 0) -> subprocess.CompletedProcess[str]:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "TMPDIR": str(scratch)}
-    done = subprocess.run([ROOT / "examples" / script], env=environment, capture_output=True, text=True, timeout=600)
-    assert (done.returncode, list(scratch.iterdir())) == (0, []), done.stderr
+    done = subprocess.run([root / "examples" / script], env=environment, capture_output=True, text=True, timeout=600)
+    assert (done.returncode, list(scratch.iterdir())) == (code, []), done.stderr
     return done
 
 
@@ -33,6 +35,15 @@ def test_a_planner_in_a_closed_sandbox_splits_a_review(tmp_path: Path) -> None:
         "beta",
         "gamma",
     ]
+
+
+@pytest.mark.sandbox
+@pytest.mark.history
+def test_a_script_that_polls_for_a_private_pool_ends_with_the_command_that_lends_it(tmp_path: Path) -> None:
+    earlier = unpack(tmp_path, COMMITS["0.11"], "examples/planner")  # its `lend` names no borrowers
+    (scratch := tmp_path / "scratch").mkdir()
+    done = run("planner/review.sh", scratch, earlier, code=6)
+    assert "ask beta to run `zenmesh lend planner --add alpha`" in done.stderr.splitlines()[-1]
 
 
 @pytest.mark.long

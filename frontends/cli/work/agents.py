@@ -55,7 +55,9 @@ def agents(
         result["schemas"] = schemas
     print_result(result, as_json, show_all_agents if everyone else _show_agents)
     if not (as_json or everyone) and (pools := result.get("without_access")):
-        say(f"for more agents, {access_text([(one['swarm'], one['type']) for one in pools], node.status()['swarm'])}")
+        me = node.status()["swarm"]
+        for pool in pools:
+            say(f"for more agents, {access_text([(pool['swarm'], pool['type'])], me)}")
 
 
 def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:

@@ -1,7 +1,8 @@
 """Finds move destinations that lend to a borrower but not to this node, using MOVE_OFFERS messages.
 
 For example, Alice and Carol both lend only to Bob. Alice receives no AGENT_OFFERS for Carol's pool, yet Bob's work
-may move there. Each node therefore announces its restricted pools, and the swarms that may use them.
+may move there. Each node therefore announces its restricted pools, and the swarms that may use them. If an owner has
+not yet decided who may use a pool, its type is announced too, so that members can tell whom to ask for access.
 
 MOVE_OFFERS also carries a list of trusted swarms. A task's permit cannot reflect what happens after it was signed, so
 a swarm that blocks others, or stops trusting them, announces the remaining swarms. Every member stores that list,
@@ -102,11 +103,11 @@ class Destinations(Service):
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send new move offers to all members if this node's pools, their borrowers or its trust have changed."""
-        offers = [self._offer(pool) for pool in self._roster.pools.values() if "*" not in pool.lend_to]
+        offers = tuple(filter(None, map(self._offer, self._roster.pools.values())))
         members = self._context.me.swarm, *self._context.others()
         why_distrusted = self._entitlement.blocks.why_distrusted
         trusted = tuple(swarm for swarm in members if not (why_distrusted(swarm) or self.is_withdrawn(swarm)))
-        own = MoveOffers(tuple(offer for offer in offers if offer.borrowers), None if trusted == members else trusted)
+        own = MoveOffers(offers, None if trusted == members else trusted)
         if own != self._own:
             self._own = own
             for link in self._context.links.members():
@@ -155,10 +156,15 @@ class Destinations(Service):
             if me not in offer.borrowers
         ]
 
-    def _offer(self, pool: Pool) -> MoveOffer:
-        borrowers = *self._context.others(), FLEET_SWARM
-        allowed = (swarm for swarm in borrowers if self._entitlement.is_lent_to(swarm, pool))
-        return MoveOffer(pool.type, pool.cost_milli, tuple(allowed))
+    def _offer(self, pool: Pool) -> MoveOffer | None:
+        """Return the pool's announcement, or None if its owner lends it to every member or to none."""
+        others = self._context.others()
+        is_undecided = any(self._entitlement.is_undecided(swarm, pool) for swarm in others)
+        if "*" in pool.lend_to and not is_undecided:
+            return None
+        if allowed := tuple(swarm for swarm in (*others, FLEET_SWARM) if self._entitlement.is_lent_to(swarm, pool)):
+            return MoveOffer(pool.type, pool.cost_milli, allowed)
+        return MoveOffer(pool.type, 0, ()) if is_undecided else None
 
     def _on_offers(self, peer: PeerId, offers: MoveOffers, now: Instant, out: Outbox) -> None:
         self._heard[peer] = offers

@@ -78,6 +78,11 @@ class Entitlement:
         """Return True if this node's configuration lets `swarm` use the pool."""
         return self._is_borrower(swarm, pool) and not self._awaits_hosting(swarm, pool)
 
+    def is_undecided(self, swarm: SwarmId, pool: Pool) -> bool:
+        """Return True if `swarm` may not use the pool only because the pool omits its borrowers or its hosting."""
+        is_refused = not (self.is_lent_to(swarm, pool) or self.is_blocked(swarm) or pool.type == CHECKER)
+        return is_refused and (pool.has_default_borrowers or self._is_borrower(swarm, pool))
+
     def _is_borrower(self, swarm: SwarmId, pool: Pool) -> bool:
         if self.is_blocked(swarm):
             return False

@@ -13,7 +13,7 @@ from lending.protocol.commands.task_commands import (
     TaskOptions,
     TaskSubmit,
 )
-from lending.protocol.effects.agent_io import PoolsChanged
+from lending.protocol.effects.agent_io import Mode, PoolsChanged
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.messages.task_messages import LeaseRefusal, LeaseRequest
 from mesh.protocol.commands import GetStatus, Leave
@@ -89,6 +89,25 @@ def test_swarm_that_has_left_uses_its_own_agents_and_its_namesake_is_not_trusted
     sim.world.run(10 * SECOND)
     assert "only by gamma" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
     assert {row["swarm"] for row in trusted_members(ask(sim, "alpha", GetStatus()))} == {"alpha", "beta"}
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("settings", "is_shown"),
+    [
+        ({"lend_to": (), "has_default_borrowers": True}, True),
+        ({"lend_to": ("alpha",), "hosted": None}, True),
+        ({"lend_to": ("*",), "hosted": None}, True),
+        ({"lend_to": (), "hosted": None}, False),
+        ({"lend_to": ("beta",), "hosted": None}, False),
+    ],
+)
+def test_member_learns_whom_to_ask_for_a_pool_unless_its_owner_lends_it_to_nobody(settings, is_shown):
+    sim, _ = lenders(beta=pool(mode=Mode.LINES, **settings))
+    listed = ask(sim, "alpha", GetAgents())
+    assert (listed["offers"], listed["without_access"]) == ([], [{"swarm": "beta", "type": "indexer"}] * is_shown)
+    message = refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert ("ask beta to run `zenmesh lend indexer --add alpha`" in message) == is_shown
 
 
 @pytest.mark.long
