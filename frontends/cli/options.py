@@ -6,11 +6,23 @@ import os
 import re
 import sys
 from contextlib import suppress
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from wire.errors import UsageError, ZenmeshError
+
+
+def option(usage: str, text: str, **settings: Any) -> Any:
+    """Declare an option from its usage, such as "--lines -n N", and its help. `settings` are passed to Typer."""
+    words = usage.split()
+    metavar = None if words[-1].startswith("-") else words.pop()
+    return typer.Option(*words, metavar=metavar, help=text, **settings)
+
+
+def argument(metavar: str, text: str, **settings: Any) -> Any:
+    """Declare a positional argument from its name in the usage line, and its help."""
+    return typer.Argument(metavar=metavar, help=text, **settings)
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
@@ -32,65 +44,44 @@ def prepare_directories(home: str | None) -> str | None:
 
 HomeOption = Annotated[
     str | None,
-    typer.Option(
-        "--home",
-        metavar="DIR",
-        help="The node's data directory. Default: $ZENMESH_HOME or ~/.zenmesh.",
-        show_default=False,
-        callback=_note_unused_url,
+    option(
+        "--home DIR", "The node's data directory. Default: $ZENMESH_HOME or ~/.zenmesh.", callback=_note_unused_url
     ),
 ]
 NodeOption = Annotated[
     str | None,
-    typer.Option(
-        "--home",
-        "--url",
-        metavar="DIR|URL",
-        help=(
-            "The node's data directory, or the URL of its `zenmesh web`. Default: $ZENMESH_URL, $ZENMESH_HOME or"
-            " ~/.zenmesh."
-        ),
-        show_default=False,
+    option(
+        "--home --url DIR|URL",
+        "The node's data directory, or the URL of its `zenmesh web`. Default: $ZENMESH_URL, $ZENMESH_HOME or"
+        " ~/.zenmesh.",
         callback=prepare_directories,
     ),
 ]
 CredentialsOption = Annotated[
     str | None,
-    typer.Option(
-        "--credentials",
-        metavar="FILE",
-        help="The credentials file for --url, from `zenmesh access grant`. Default: $ZENMESH_CREDENTIALS.",
+    option(
+        "--credentials FILE",
+        "The credentials file for --url, from `zenmesh access grant`. Default: $ZENMESH_CREDENTIALS.",
     ),
 ]
-ListenOption = Annotated[
-    list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
-]
-MdnsOption = Annotated[
-    bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
-]
+ListenOption = Annotated[list[str] | None, option("--listen MULTIADDR", "Listen on this address. Repeatable.")]
+MdnsOption = Annotated[bool | None, option("--mdns/--no-mdns", "Discover other nodes on the LAN with mDNS.")]
 MetricsOption = Annotated[
-    str | None,
-    typer.Option("--metrics", metavar="HOST:PORT", help="Also serve metrics and health checks on this address."),
+    str | None, option("--metrics HOST:PORT", "Also serve metrics and health checks on this address.")
 ]
 MapPortOption = Annotated[
-    bool | None,
-    typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, using NAT-PMP or UPnP."),
+    bool | None, option("--map-port/--no-map-port", "Ask the router to forward the port, using NAT-PMP or UPnP.")
 ]
 BeforeOption = Annotated[
-    int | None,
-    typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
+    int | None, option("--before N", "Show older tasks. N is printed at the end of the previous page.")
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="Print the result, or any error, as JSON.")]
+JsonOption = Annotated[bool, option("--json", "Print the result, or any error, as JSON.")]
 WaitOption = Annotated[
-    bool, typer.Option("--wait", help="Wait for the decision. Exit with 0 if the proposal was approved, or 6 if not.")
+    bool, option("--wait", "Wait for the decision. Exit with 0 if the proposal was approved, or 6 if not.")
 ]
 DeadlineOption = Annotated[
     str | None,
-    typer.Option(
-        "--deadline",
-        metavar="DURATION",
-        help="How long voting stays open, up to 7d. Default: 6d, or 60s with --wait.",
-    ),
+    option("--deadline DURATION", "How long voting stays open, up to 7d. Default: 6d, or 60s with --wait."),
 ]
 
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,6})?)(ms|s|m|h|d)")

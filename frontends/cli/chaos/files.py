@@ -41,6 +41,12 @@ def read(file: Path, check: Callable[[Scenario, Path], object] | None = None) ->
         raise UsageError(f"{file}: {error}") from None
 
 
+def check_destination(flag: str, file: Path | None) -> None:
+    """Raise UsageError if the directory of an output file does not exist, before a long run is wasted."""
+    if file is not None and not file.parent.is_dir():
+        raise UsageError(f"{flag} {file}: directory {file.parent} does not exist")
+
+
 def write_new(wanted: Path, scenario: Scenario) -> Path:
     """Write a scenario to `wanted`, or to a numbered variant if that file exists. Return the path used."""
     from chaos.scenarios.scenario import dump

@@ -7,14 +7,12 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, write_new
 from frontends.cli.chaos.scenarios import BROKEN, CanaryOption, ForOption, as_dict, seconds_of_faults, sentence
 from frontends.cli.chaos.screen import meter
 from frontends.cli.console import facts, say, table
-from frontends.cli.options import JsonOption, between
+from frontends.cli.options import JsonOption, between, option
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -22,43 +20,33 @@ if TYPE_CHECKING:
 
 SEEDS = 200
 
-JobsOption = Annotated[
-    int, typer.Option("--jobs", min=1, max=256, metavar="N", help="The number of parallel processes.")
-]
+JobsOption = Annotated[int, option("--jobs N", "The number of parallel processes.", min=1, max=256)]
 
 
 def fuzz(
     seeds: Annotated[
         int | None,
-        typer.Option(
-            "--seeds",
-            min=1,
-            metavar="N",
-            help=f"The number of seeds to run. Default: {SEEDS}, or unlimited with --time.",
-        ),
+        option("--seeds N", f"The number of seeds to run. Default: {SEEDS}, or unlimited with --time.", min=1),
     ] = None,
-    first: Annotated[int, typer.Option("--from", metavar="SEED", help="Start from this seed.")] = 1,
-    swarms: Annotated[int, typer.Option("--swarms", min=1, metavar="N", help="The number of swarms.")] = 5,
+    first: Annotated[int, option("--from SEED", "Start from this seed.")] = 1,
+    swarms: Annotated[int, option("--swarms N", "The number of swarms.", min=1)] = 5,
     faults_for: ForOption = "60s",
     jobs: JobsOption = 2,
-    limit: Annotated[
-        str | None, typer.Option("--time", metavar="DURATION", help="Stop starting new runs after this long.")
-    ] = None,
+    limit: Annotated[str | None, option("--time DURATION", "Stop starting new runs after this long.")] = None,
     canary: CanaryOption = None,
     govern: Annotated[
         bool | None,
-        typer.Option(
+        option(
             "--govern/--no-govern",
-            help="Let the members govern together, or let the creator govern alone. Default: chosen by the seed.",
+            "Let the members govern together, or let the creator govern alone. Default: chosen by the seed.",
         ),
     ] = None,
     out: Annotated[
         Path,
-        typer.Option(
-            "--out",
-            metavar="DIR",
+        option(
+            "--out DIR",
+            "Write failing scenarios to this directory. Default: the current directory.",
             show_default=False,
-            help="Write failing scenarios to this directory. Default: the current directory.",
         ),
     ] = Path(),
     as_json: JsonOption = False,

@@ -16,10 +16,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, print_result
-from frontends.cli.chaos.files import command, read, write_new
+from frontends.cli.chaos.files import check_destination, command, read, write_new
 from frontends.cli.chaos.scenarios import SwarmsOption, TraceOption
 from frontends.cli.chaos.screen import meter
 from frontends.cli.chaos.verdict import (
@@ -31,7 +29,7 @@ from frontends.cli.chaos.verdict import (
     verdict_fields,
 )
 from frontends.cli.console import facts, say, table
-from frontends.cli.options import JsonOption, between
+from frontends.cli.options import JsonOption, argument, between, option
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -47,35 +45,27 @@ MAX_LABEL = 100  # the maximum number of characters of a task's input that the t
 def live(
     name: Annotated[
         str,
-        typer.Argument(
-            metavar="NAME",
-            help="A scenario file, or one of happy-path, partition, apart, byzantine, recovery, high-load, leader, "
+        argument(
+            "NAME",
+            "A scenario file, or one of happy-path, partition, apart, byzantine, recovery, high-load, leader, "
             "degraded, lans and random.",
-            show_default=False,
         ),
     ],
     swarms: SwarmsOption = None,
-    seed: Annotated[
-        int | None, typer.Option("--seed", metavar="SEED", help="The seed for choosing faults. Default: 1.")
-    ] = None,
-    lasting: Annotated[
-        str | None, typer.Option("--for", metavar="DURATION", help="The duration of the run. Default: 30s.")
-    ] = None,
+    seed: Annotated[int | None, option("--seed SEED", "The seed for choosing faults. Default: 1.")] = None,
+    lasting: Annotated[str | None, option("--for DURATION", "The duration of the run. Default: 30s.")] = None,
     root: Annotated[
         bool | None,
-        typer.Option(
+        option(
             "--root/--no-root",
-            help="Use network namespaces (--root) or loopback (--no-root). Default: namespaces if available.",
+            "Use network namespaces (--root) or loopback (--no-root). Default: namespaces if available.",
         ),
     ] = None,
     trace: TraceOption = None,
-    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, logs and traces.")] = False,
+    keep: Annotated[bool, option("--keep", "Keep the homes, logs and traces.")] = False,
     as_json: JsonOption = False,
     save: Annotated[
-        Path | None,
-        typer.Option(
-            "--save", metavar="FILE", help="Save the scenario to this file, so that you can edit and rerun it."
-        ),
+        Path | None, option("--save FILE", "Save the scenario to this file, so that you can edit and rerun it.")
     ] = None,
     strict: StrictOption = True,
 ) -> int:
@@ -83,9 +73,8 @@ def live(
     from chaos.live.play import play_scenario
 
     scenario, folder, again, written = _chosen(name, swarms, seed, lasting)
-    for option, file in (("--trace", trace), ("--save", save)):
-        if file is not None and not file.parent.is_dir():
-            raise UsageError(f"{option} {file}: directory {file.parent} does not exist")
+    check_destination("--trace", trace)
+    check_destination("--save", save)
     saved = None if save is None else str(write_new(save, scenario))
     with meter(None, as_json) as show:
         verdict = play_scenario(scenario, folder, root=root, keep=keep, tell=lambda text: show(0, text))

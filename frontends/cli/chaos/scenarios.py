@@ -15,10 +15,8 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, print_result
-from frontends.cli.chaos.files import command, read, write_new
+from frontends.cli.chaos.files import check_destination, command, read, write_new
 from frontends.cli.chaos.screen import meter
 from frontends.cli.chaos.verdict import (
     EXIT_CODES,
@@ -29,7 +27,7 @@ from frontends.cli.chaos.verdict import (
     verdict_fields,
 )
 from frontends.cli.console import facts, table
-from frontends.cli.options import JsonOption, between
+from frontends.cli.options import JsonOption, argument, between, option
 from wire.errors import FailureKind, UsageError
 
 if TYPE_CHECKING:
@@ -41,18 +39,13 @@ if TYPE_CHECKING:
 
 BROKEN = int(FailureKind.FAILED)
 
-SwarmsOption = Annotated[int | None, typer.Option("--swarms", min=1, metavar="N", help="The number of swarms.")]
-ForOption = Annotated[
-    str, typer.Option("--for", metavar="DURATION", help="How long to inject faults, in simulated time.")
-]
-TraceOption = Annotated[
-    Path | None, typer.Option("--trace", metavar="FILE", help="Write the timeline to this HTML file.")
-]
+SwarmsOption = Annotated[int | None, option("--swarms N", "The number of swarms.", min=1)]
+ForOption = Annotated[str, option("--for DURATION", "How long to inject faults, in simulated time.")]
+TraceOption = Annotated[Path | None, option("--trace FILE", "Write the timeline to this HTML file.")]
 CanaryOption = Annotated[
-    str | None,
-    typer.Option("--canary", metavar="NAME", help="Inject this bug into the nodes (see `zenmesh chaos canaries`)."),
+    str | None, option("--canary NAME", "Inject this bug into the nodes (see `zenmesh chaos canaries`).")
 ]
-FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A scenario file, in JSON.")]
+FileArgument = Annotated[Path, argument("FILE", "A scenario file, in JSON.")]
 
 
 def list_(as_json: JsonOption = False) -> None:
@@ -70,27 +63,20 @@ def _show_list(result: Result) -> None:
 
 
 def run(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A scenario from `zenmesh chaos list`.")],
+    name: Annotated[str, argument("NAME", "A scenario from `zenmesh chaos list`.")],
     swarms: SwarmsOption = None,
-    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed for all random choices.")] = 1,
+    seed: Annotated[int, option("--seed SEED", "The seed for all random choices.")] = 1,
     faults_for: Annotated[
         str | None,
-        typer.Option(
-            "--for",
-            metavar="DURATION",
-            help=(
-                "How long to inject faults, in simulated time. Default: 60s, or the full length of the month"
-                " scenario."
-            ),
+        option(
+            "--for DURATION",
+            "How long to inject faults, in simulated time. Default: 60s, or the full length of the month scenario.",
         ),
     ] = None,
     canary: CanaryOption = None,
     trace: TraceOption = None,
     save: Annotated[
-        Path | None,
-        typer.Option(
-            "--save", metavar="FILE", help="Save the scenario to this file, so that you can edit and replay it."
-        ),
+        Path | None, option("--save FILE", "Save the scenario to this file, so that you can edit and replay it.")
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
@@ -99,8 +85,7 @@ def run(
 
     faults_s = None if faults_for is None else seconds_of_faults(faults_for)
     scenario = named(name, seed=seed, swarms=swarms, faults_s=faults_s, canary=canary)
-    if save is not None and not save.parent.is_dir():
-        raise UsageError(f"--save {save}: directory {save.parent} does not exist")
+    check_destination("--save", save)
     result = _run(scenario, again(scenario), trace, as_json)
     result["file"] = None if save is None else str(write_new(save, scenario))
     print_result(result, as_json, _show_run)
@@ -149,8 +134,7 @@ def _run(
     """
     from chaos.simulator.runner import run as run_in_world
 
-    if trace is not None and not trace.parent.is_dir():
-        raise UsageError(f"--trace {trace}: directory {trace.parent} does not exist")
+    check_destination("--trace", trace)
     with meter(scenario.faults_s, as_json) as show:
 
         def on_progress(now: int) -> None:
@@ -241,13 +225,9 @@ def _compared(result: Result) -> str | None:
 
 def minimize(
     file: FileArgument,
-    out: Annotated[
-        Path | None,
-        typer.Option("--out", metavar="FILE", help="Write the result to this file. Default: next to FILE."),
-    ] = None,
+    out: Annotated[Path | None, option("--out FILE", "Write the result to this file. Default: next to FILE.")] = None,
     limit: Annotated[
-        str | None,
-        typer.Option("--time", metavar="DURATION", help="Stop after this long and keep the best result so far."),
+        str | None, option("--time DURATION", "Stop after this long and keep the best result so far.")
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
@@ -256,8 +236,7 @@ def minimize(
 
     wanted = out or file.with_suffix(".min.json")
     scenario = read(file)
-    if not wanted.parent.is_dir():
-        raise UsageError(f"--out {wanted}: directory {wanted.parent} does not exist")
+    check_destination("--out", wanted)
     limit_s = None if limit is None else between("--time", limit, "1s", "366d")
     began, ended = time.monotonic(), True
     with meter(None, as_json) as show:

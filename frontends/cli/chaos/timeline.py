@@ -5,24 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, print_result
+from frontends.cli.chaos.files import check_destination
 from frontends.cli.console import facts
-from frontends.cli.options import JsonOption, between
+from frontends.cli.options import JsonOption, argument, between, option
 from wire.errors import UsageError
 
 
 def timeline(
-    files: Annotated[
-        list[Path], typer.Argument(metavar="TRACE…", help="Trace files from `zenmesh run --trace FILE`.")
-    ],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The HTML file to write.")] = Path(
-        "timeline.html"
-    ),
-    last: Annotated[
-        str, typer.Option("--last", metavar="DURATION", help="Show only this much time at the end of the traces.")
-    ] = "10m",
+    files: Annotated[list[Path], argument("TRACE…", "Trace files from `zenmesh run --trace FILE`.")],
+    out: Annotated[Path, option("--out FILE", "The HTML file to write.")] = Path("timeline.html"),
+    last: Annotated[str, option("--last DURATION", "Show only this much time at the end of the traces.")] = "10m",
     as_json: JsonOption = False,
 ) -> None:
     """Render your nodes' traces as an HTML timeline."""
@@ -30,8 +23,7 @@ def timeline(
 
     if any(out.resolve() == file.resolve() for file in files):
         raise UsageError(f"--out {out} is one of the input traces: choose another file")
-    if not out.parent.is_dir():
-        raise UsageError(f"--out {out}: directory {out.parent} does not exist")
+    check_destination("--out", out)
     traced, offsets = read_traces(files, round(1000 * between("--last", last, "1s", "24h")))
     out.write_text(own_page(traced), "utf-8")
     nodes = [{"name": name, "records": len(lines), "clock_ahead_ms": offsets[name]} for name, lines in traced.items()]

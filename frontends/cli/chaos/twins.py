@@ -5,13 +5,11 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.scenarios import BROKEN, CanaryOption
 from frontends.cli.chaos.screen import meter
 from frontends.cli.console import facts, table
-from frontends.cli.options import JsonOption
+from frontends.cli.options import JsonOption, option
 
 if TYPE_CHECKING:
     from chaos.twins import Found
@@ -29,19 +27,17 @@ class Granularity(StrEnum):
 
 
 def twins(
-    views: Annotated[
-        int, typer.Option("--views", min=1, max=4, metavar="N", help="The number of consensus views to explore.")
-    ] = 1,
+    views: Annotated[int, option("--views N", "The number of consensus views to explore.", min=1, max=4)] = 1,
     grain: Annotated[
         Granularity,
-        typer.Option(
+        option(
             "--grain",
-            help="How often the network partition may change: once per view, phase or message exchange.",
+            "How often the network partition may change: once per view, phase or message exchange.",
             case_sensitive=False,
         ),
     ] = Granularity.PHASE,
     late: Annotated[
-        bool, typer.Option("--late", help="Delay messages that cross a partition instead of dropping them.")
+        bool, option("--late", "Delay messages that cross a partition instead of dropping them.")
     ] = False,
     canary: CanaryOption = None,
     as_json: JsonOption = False,

@@ -5,19 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result
 from frontends.cli.chaos.summary_text import MAX_LINES, summary_facts
+from frontends.cli.options import option
 from wire.errors import FailureKind
 
 EXIT_CODES = {"passed": 0, "failed": int(FailureKind.FAILED), "inconclusive": 9}
 
 StrictOption = Annotated[
     bool,
-    typer.Option(
+    option(
         "--strict/--no-strict",
-        help="Exit with code 9 if an action was skipped or did not achieve its purpose. Default: --strict.",
+        "Exit with code 9 if an action was skipped or did not achieve its purpose. Default: --strict.",
         show_default=False,
     ),
 ]

@@ -6,18 +6,16 @@ import signal
 import sys
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, print_json, print_result
-from frontends.cli.options import JsonOption
+from frontends.cli.options import JsonOption, option
 
 
 def demo(
-    swarms: Annotated[int, typer.Option("--swarms", min=2, max=16, metavar="N", help="The number of swarms.")] = 3,
-    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes and leave the nodes running.")] = False,
-    web: Annotated[bool, typer.Option("--web", help="Watch a plan in the web UI and review its change.")] = False,
+    swarms: Annotated[int, option("--swarms N", "The number of swarms.", min=2, max=16)] = 3,
+    keep: Annotated[bool, option("--keep", "Keep the homes and leave the nodes running.")] = False,
+    web: Annotated[bool, option("--web", "Watch a plan in the web UI and review its change.")] = False,
     as_json: JsonOption = False,
-    coding: Annotated[bool, typer.Option("--coding", help="Show a coding agent that fixes a failing test.")] = False,
+    coding: Annotated[bool, option("--coding", "Show a coding agent that fixes a failing test.")] = False,
 ) -> None:
     """Run a demo federation on this machine.
 

@@ -13,8 +13,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from bootstrap.home.format import holder_of, home_option, locate
 from bootstrap.run_options import RunOptions
 from bootstrap.system import git_variables
@@ -41,6 +39,7 @@ from frontends.cli.options import (
     MdnsOption,
     MetricsOption,
     between,
+    option,
 )
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
@@ -65,26 +64,14 @@ _MAX_NAME = 40
 def up(
     join: Annotated[
         str | None,
-        typer.Option(
-            "--join",
-            metavar="TICKET",
-            help="Join a federation with this ticket. Use - to read it from standard input.",
-        ),
+        option("--join TICKET", "Join a federation with this ticket. Use - to read it from standard input."),
     ] = None,
-    swarm: Annotated[
-        str | None, typer.Option("--swarm", metavar="NAME", help="The name of the new swarm. Default: USER-HOST.")
-    ] = None,
+    swarm: Annotated[str | None, option("--swarm NAME", "The name of the new swarm. Default: USER-HOST.")] = None,
     project: Annotated[
-        str | None,
-        typer.Option(
-            "--project", metavar="NAME", help="The new swarm's project. Default: the current directory's name."
-        ),
+        str | None, option("--project NAME", "The new swarm's project. Default: the current directory's name.")
     ] = None,
     federation: Annotated[
-        str | None,
-        typer.Option(
-            "--federation", metavar="NAME", help="The name of the new federation. Default: the project name."
-        ),
+        str | None, option("--federation NAME", "The name of the new federation. Default: the project name.")
     ] = None,
     listen: ListenOption = None,
     mdns: MdnsOption = None,
@@ -92,48 +79,37 @@ def up(
     as_json: JsonOption = False,
     relay: Annotated[
         list[str] | None,
-        typer.Option(
-            "--relay",
-            metavar="ADDRESS",
-            help="Save and use this relay. Use - to read the address from standard input.",
-        ),
+        option("--relay ADDRESS", "Save and use this relay. Use - to read the address from standard input."),
     ] = None,
     map_port: MapPortOption = None,
     as_service: Annotated[
-        bool, typer.Option("--service", help="Run the node as a service, and save these options in config.toml.")
+        bool, option("--service", "Run the node as a service, and save these options in config.toml.")
     ] = False,
     bootstrap: Annotated[
         list[str] | None,
-        typer.Option(
-            "--bootstrap",
-            metavar="MULTIADDR",
-            help=(
-                "Connect to this member. On the first start, ask to join its federation. With --secret-file,"
-                " HOST[:PORT] is also accepted. Repeatable."
-            ),
+        option(
+            "--bootstrap MULTIADDR",
+            "Connect to this member. On the first start, ask to join its federation. With --secret-file,"
+            " HOST[:PORT] is also accepted. Repeatable.",
         ),
     ] = None,
     background: Annotated[
         bool,
-        typer.Option(
-            "--background",
-            help="Run the node in the background, and save these options. Stop it with `zenmesh down`.",
+        option(
+            "--background", "Run the node in the background, and save these options. Stop it with `zenmesh down`."
         ),
     ] = False,
     secret_file: SecretOption = None,
     expect: ExpectOption = None,
     autopilot: AutopilotOption = None,
     pools: Annotated[
-        Path | None,
-        typer.Option("--pools", metavar="FILE", help="Serve the pools in this file. Each start deploys their code."),
+        Path | None, option("--pools FILE", "Serve the pools in this file. Each start deploys their code.")
     ] = None,
     metrics: MetricsOption = None,
     stop_timeout: Annotated[
         str | None,
-        typer.Option(
-            "--stop-timeout",
-            metavar="DURATION",
-            help="When stopping, wait this long for running once-only actions. Default: 10s.",
+        option(
+            "--stop-timeout DURATION", "When stopping, wait this long for running once-only actions. Default: 10s."
         ),
     ] = None,
     shared: SharedKeysOption = None,

@@ -5,30 +5,21 @@ from __future__ import annotations
 import sys
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import on_terminal, say
-from frontends.cli.options import HomeOption, JsonOption, between
+from frontends.cli.options import HomeOption, JsonOption, between, option
 
 
 def web(
     listen: Annotated[
-        str,
-        typer.Option(
-            "--listen", metavar="HOST:PORT", help="Listen on this address. Remote clients require a certificate."
-        ),
+        str, option("--listen HOST:PORT", "Listen on this address. Remote clients require a certificate.")
     ] = "127.0.0.1:7433",
     names: Annotated[
         list[str] | None,
-        typer.Option(
-            "--name",
-            metavar="HOST",
-            help="Also accept requests addressed to this host name or IP address. Repeatable.",
-        ),
+        option("--name HOST", "Also accept requests addressed to this host name or IP address. Repeatable."),
     ] = None,
     token_lifetime: Annotated[
-        str, typer.Option("--token-lifetime", metavar="DURATION", help="How long a token is valid, up to 1h.")
+        str, option("--token-lifetime DURATION", "How long a token is valid, up to 1h.")
     ] = "1h",
     home: HomeOption = None,
     as_json: JsonOption = False,

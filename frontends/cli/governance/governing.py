@@ -6,8 +6,6 @@ import sys
 from pathlib import Path
 from typing import Annotated, Literal
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result, typed_text, write_new
 from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.governance.deciding import SubmittedProposal, approve, deadline_of, details_of, print_decision
@@ -20,7 +18,15 @@ from frontends.cli.governance.decision_text import (
     names_in,
     shown_id,
 )
-from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
+from frontends.cli.options import (
+    CredentialsOption,
+    DeadlineOption,
+    JsonOption,
+    NodeOption,
+    WaitOption,
+    argument,
+    option,
+)
 from frontends.text.times import duration_text
 from wire.errors import UsageError
 from zenmesh.client.session import without_none
@@ -35,30 +41,20 @@ _COLUMNS = ("action", "details", "proposer", "approve", "reject", "abstain", "to
 def propose(
     subject: Annotated[
         Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"],
-        typer.Argument(
-            metavar="SUBJECT",
+        argument(
+            "SUBJECT",
+            "RESOURCE_ALLOCATION, PRIORITY_CHANGE, FEDERATION_POLICY, or CUSTOM for an application-defined action.",
             case_sensitive=False,
-            help=(
-                "RESOURCE_ALLOCATION, PRIORITY_CHANGE, FEDERATION_POLICY, or CUSTOM for an application-defined"
-                " action."
-            ),
         ),
     ],
     action: Annotated[
-        str,
-        typer.Option(
-            "--action", metavar="NAME", help=f"The action to propose: {ACTIONS}. With CUSTOM, use any other name."
-        ),
+        str, option("--action NAME", f"The action to propose: {ACTIONS}. With CUSTOM, use any other name.")
     ],
     details: Annotated[
         str,
-        typer.Option(
-            "--details",
-            metavar="JSON",
-            help=(
-                "The action's parameters, as a JSON object. Pass '{}' to list its fields, or - to read standard"
-                " input."
-            ),
+        option(
+            "--details JSON",
+            "The action's parameters, as a JSON object. Pass '{}' to list its fields, or - to read standard input.",
         ),
     ],
     deadline: DeadlineOption = None,
@@ -105,19 +101,17 @@ def _show_proposals(result: Result, names: Names) -> None:
 
 
 def vote(
-    proposal: Annotated[str, typer.Argument(metavar="ID", help="The proposal ID, or a prefix of it.")],
+    proposal: Annotated[str, argument("ID", "The proposal ID, or a prefix of it.")],
     choice: Annotated[
         Literal["approve", "reject", "abstain"],
-        typer.Argument(metavar="CHOICE", case_sensitive=False, help="approve, reject or abstain."),
+        argument("CHOICE", "approve, reject or abstain.", case_sensitive=False),
     ],
-    reason: Annotated[
-        str, typer.Option("--reason", metavar="TEXT", help="Give a reason for your vote. All members can read it.")
-    ] = "",
+    reason: Annotated[str, option("--reason TEXT", "Give a reason for your vote. All members can read it.")] = "",
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     keep: Annotated[
-        bool, typer.Option("--keep", help="If there is no quorum, save the vote and submit it when there is one.")
+        bool, option("--keep", "If there is no quorum, save the vote and submit it when there is one.")
     ] = False,
 ) -> None:
     """Vote on an open proposal on behalf of this swarm. A vote cannot be changed."""
@@ -154,25 +148,18 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
 
 
 def decisions(
-    since: Annotated[
-        int,
-        typer.Option("--since", metavar="HEIGHT", help="Show only decisions at or after this block height.", min=0),
-    ] = 0,
+    since: Annotated[int, option("--since HEIGHT", "Show only decisions at or after this block height.", min=0)] = 0,
     proposal: Annotated[
-        str | None,
-        typer.Option("--id", metavar="ID", help="Show one decision with its proof, by ID or ID prefix."),
+        str | None, option("--id ID", "Show one decision with its proof, by ID or ID prefix.")
     ] = None,
     output: Annotated[
-        Path | None,
-        typer.Option(
-            "--output", metavar="FILE", help="Save the decision to this file, for use with `zenmesh verify`."
-        ),
+        Path | None, option("--output FILE", "Save the decision to this file, for use with `zenmesh verify`.")
     ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     follow: Annotated[
-        bool, typer.Option("--follow", help="Print one line per decision and wait for new ones, until Ctrl-C.")
+        bool, option("--follow", "Print one line per decision and wait for new ones, until Ctrl-C.")
     ] = False,
 ) -> None:
     """List the federation's decisions.
@@ -237,12 +224,8 @@ def _show_decision(result: Result, names: Names) -> None:
 
 
 def verify(
-    decision: Annotated[
-        Path, typer.Argument(metavar="DECISION", help="A decision file from `zenmesh decisions --output`.")
-    ],
-    genesis: Annotated[
-        Path, typer.Option("--genesis", metavar="FILE", help="The genesis file from `zenmesh federation genesis`.")
-    ],
+    decision: Annotated[Path, argument("DECISION", "A decision file from `zenmesh decisions --output`.")],
+    genesis: Annotated[Path, option("--genesis FILE", "The genesis file from `zenmesh federation genesis`.")],
     as_json: JsonOption = False,
 ) -> None:
     """Verify the proof of a decision offline. No home, node or network is required."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, node_of, print_result, warn
 from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import (
@@ -28,6 +26,8 @@ from frontends.cli.options import (
     JsonOption,
     NodeOption,
     WaitOption,
+    argument,
+    option,
 )
 from frontends.cli.work.trust import trust_text
 from wire.errors import Rejected
@@ -38,21 +38,16 @@ GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
 
-Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's name or ID.")]
+Swarm = Annotated[str, argument("SWARM", "The swarm's name or ID.")]
 YesOption = Annotated[
     bool,
-    typer.Option(
-        "--yes",
-        "-y",
-        help=(
-            "If you are the only voter, approve immediately without a prompt. In a script, the proposal is"
-            " submitted but not approved unless you pass this option."
-        ),
+    option(
+        "--yes -y",
+        "If you are the only voter, approve immediately without a prompt. In a script, the proposal is"
+        " submitted but not approved unless you pass this option.",
     ),
 ]
-Reason = Annotated[
-    str, typer.Option("--reason", metavar="TEXT", help="Give a reason, which the other voters will see.")
-]
+Reason = Annotated[str, option("--reason TEXT", "Give a reason, which the other voters will see.")]
 
 
 def members(
@@ -60,10 +55,7 @@ def members(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     verbose: Annotated[
-        bool,
-        typer.Option(
-            "--verbose", "-v", help="Show weights and the quorum even if the federation has non-voting members."
-        ),
+        bool, option("--verbose -v", "Show weights and the quorum even if the federation has non-voting members.")
     ] = False,
 ) -> None:
     """List current and former members and their health. Also shows versions, voting weights and the quorum."""
@@ -174,7 +166,7 @@ def expel(
     swarm: Swarm,
     reason: Reason,
     with_invited: Annotated[
-        bool, typer.Option("--with-invited", help="Also expel all swarms that it invited, directly or indirectly.")
+        bool, option("--with-invited", "Also expel all swarms that it invited, directly or indirectly.")
     ] = False,
     deadline: DeadlineOption = None,
     wait: WaitOption = False,
@@ -265,8 +257,7 @@ def _confirm_loss_of_reviews(node: Client, name: str) -> None:
 
 def demote(
     swarm: Annotated[
-        str | None,
-        typer.Argument(metavar="SWARM", help="The member to demote, if the voters agree. Default: this swarm."),
+        str | None, argument("SWARM", "The member to demote, if the voters agree. Default: this swarm.")
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -311,9 +302,7 @@ def _show_resigned(result: Result) -> None:
 def leave(
     home: HomeOption = None,
     as_json: JsonOption = False,
-    yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt. Scripts are never prompted.")
-    ] = False,
+    yes: Annotated[bool, option("--yes -y", "Skip the confirmation prompt. Scripts are never prompted.")] = False,
 ) -> None:
     """Leave the federation permanently. Waits until the members have confirmed it."""
     status = ask(home, "status")

@@ -5,12 +5,10 @@ from __future__ import annotations
 import time
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, print_result, typed_ticket, warn
 from frontends.cli.console import on_terminal, say, table
 from frontends.cli.governance.decision_text import shown_id
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument
 from frontends.text.times import ago, duration_text
 
 
@@ -37,10 +35,7 @@ def _show_list(result: Result) -> None:
 
 def revoke(
     ticket: Annotated[
-        str,
-        typer.Argument(
-            metavar="TICKET", help="The ticket ID, or a prefix of it. Use - to read the ticket from standard input."
-        ),
+        str, argument("TICKET", "The ticket ID, or a prefix of it. Use - to read the ticket from standard input.")
     ],
     home: HomeOption = None,
     as_json: JsonOption = False,

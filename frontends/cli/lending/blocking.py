@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, TypedDict
 
-import typer
-
 from frontends.cli.asking import Result, ask, home_of, print_result, warn
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
     from frontends.cli.lending.borrowers import Members
 
-SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's name or ID.")]
+SwarmArgument = Annotated[str, argument("SWARM", "The swarm's name or ID.")]
 
 
 class Blocked(TypedDict):

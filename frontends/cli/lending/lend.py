@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from typing import TYPE_CHECKING, Annotated, Any
-
-import typer
+from typing import TYPE_CHECKING, Annotated
 
 from frontends.cli import console
 from frontends.cli.asking import Result, home_of, print_result, warn
-from frontends.cli.options import HomeOption, JsonOption, between
+from frontends.cli.options import HomeOption, JsonOption, argument, between, option
 from frontends.cli.slow_notice import notice_if_slow
 from wire.errors import UsageError
 from wire.text import counted
@@ -36,200 +34,184 @@ _TESTING = "testing that the agent starts; large imports can take a while"
 _TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
 
 
-def _option(spelled: str, text: str) -> Any:
-    name, _, value = spelled.partition(" ")
-    return typer.Option(name, metavar=value or None, help=text, show_default=False)
-
-
-_Force = Annotated[bool, typer.Option("--force", help="Deploy the change even if it would break unfinished tasks.")]
+_Force = Annotated[bool, option("--force", "Deploy the change even if it would break unfinished tasks.")]
 
 
 def lend(
-    type_: Annotated[
-        str, typer.Argument(metavar="TYPE", help="The agent type that borrowers request, such as coder.")
-    ],
+    type_: Annotated[str, argument("TYPE", "The agent type that borrowers request, such as coder.")],
     command: Annotated[
-        Texts,
-        typer.Argument(metavar="-- COMMAND...", help="The program and its arguments, or a Python MODULE:FUNCTION."),
+        Texts, argument("-- COMMAND...", "The program and its arguments, or a Python MODULE:FUNCTION.")
     ] = None,
-    preset: Annotated[Text, _option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
+    preset: Annotated[Text, option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
     to: Annotated[
-        Texts, _option("--to SWARM", "Lend to this swarm, or to '*' for all members, replacing the list. Repeatable.")
+        Texts, option("--to SWARM", "Lend to this swarm, or to '*' for all members, replacing the list. Repeatable.")
     ] = None,
     count: Annotated[
-        Number, _option("--count N", "Run up to N agent processes. Default: 1, or 2 for a coding agent.")
+        Number, option("--count N", "Run up to N agent processes. Default: 1, or 2 for a coding agent.")
     ] = None,
     key_file: Annotated[
-        Text, _option("--key-file FILE", "Read your API key from this file. Agents never see the key.")
+        Text, option("--key-file FILE", "Read your API key from this file. Agents never see the key.")
     ] = None,
     key_env: Annotated[
-        Text, _option("--key-env NAME", "Read your API key from this environment variable of the node.")
+        Text, option("--key-env NAME", "Read your API key from this environment variable of the node.")
     ] = None,
-    model: Annotated[
-        Texts, _option("--model NAME", "Offer this model. Repeatable; the first is the default.")
-    ] = None,
-    model_url: Annotated[Text, _option("--model-url URL", "Use this model server, such as Ollama or vLLM.")] = None,
+    model: Annotated[Texts, option("--model NAME", "Offer this model. Repeatable; the first is the default.")] = None,
+    model_url: Annotated[Text, option("--model-url URL", "Use this model server, such as Ollama or vLLM.")] = None,
     model_api: Annotated[
-        Text, _option("--model-api API", "The model server's API: anthropic, openai or gemini.")
+        Text, option("--model-api API", "The model server's API: anthropic, openai or gemini.")
     ] = None,
     tokens_per_day: Annotated[
-        Number, _option("--tokens-per-day N", "Limit each borrower to N tokens per day. 0 means no limit.")
+        Number, option("--tokens-per-day N", "Limit each borrower to N tokens per day. 0 means no limit.")
     ] = None,
-    knows: Annotated[
-        Text, _option("--knows DIR", "Let the agent and its borrowers read this git repository.")
-    ] = None,
+    knows: Annotated[Text, option("--knows DIR", "Let the agent and its borrowers read this git repository.")] = None,
     allow_host: Annotated[
-        Texts, _option("--allow-host HOST", "Allow the agent to connect to this host. Repeatable.")
+        Texts, option("--allow-host HOST", "Allow the agent to connect to this host. Repeatable.")
     ] = None,
     vendor_tools: Annotated[
-        Switch, _option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
+        Switch, option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
     ] = None,
     available: Annotated[
-        Text, _option("--available WHEN", 'Lend to others only at these times, for example "Mon-Fri 19:00-07:00".')
+        Text, option("--available WHEN", 'Lend to others only at these times, for example "Mon-Fri 19:00-07:00".')
     ] = None,
     move_to: Annotated[
-        Texts, _option("--move-to SWARM", "Allow the agent's tasks to migrate to this swarm. Repeatable.")
+        Texts, option("--move-to SWARM", "Allow the agent's tasks to migrate to this swarm. Repeatable.")
     ] = None,
-    mode: Annotated[Text, _option("--mode MODE", "How COMMAND receives tasks: once (default), lines or acp.")] = None,
+    mode: Annotated[Text, option("--mode MODE", "How COMMAND receives tasks: once (default), lines or acp.")] = None,
     runs_code: Annotated[
-        bool, _option("--runs-code", "Declare that COMMAND executes code sent by the borrower.")
+        bool, option("--runs-code", "Declare that COMMAND executes code sent by the borrower.")
     ] = False,
     open_: Annotated[
-        Switch, _option("--open/--closed", "Give the agent access to your files and network. Default: closed.")
+        Switch, option("--open/--closed", "Give the agent access to your files and network. Default: closed.")
     ] = None,
-    read: Annotated[Texts, _option("--read PATH", "Also allow the agent to read this path. Repeatable.")] = None,
+    read: Annotated[Texts, option("--read PATH", "Also allow the agent to read this path. Repeatable.")] = None,
     env: Annotated[
         Texts,
-        _option("--env NAME[=VALUE]", "Set an environment variable, by default to the node's value. Repeatable."),
+        option("--env NAME[=VALUE]", "Set an environment variable, by default to the node's value. Repeatable."),
     ] = None,
-    max_duration: Annotated[Text, _option("--max-duration DURATION", "The time limit per task. Default: 2h.")] = None,
+    max_duration: Annotated[Text, option("--max-duration DURATION", "The time limit per task. Default: 2h.")] = None,
     memory_mib: Annotated[
-        Number, _option("--memory-mib N", "The memory limit per agent, in MiB. Default for a closed sandbox: 4096.")
+        Number, option("--memory-mib N", "The memory limit per agent, in MiB. Default for a closed sandbox: 4096.")
     ] = None,
     disk_mib: Annotated[
-        Number, _option("--disk-mib N", "The disk limit per agent, in MiB. Default for a closed sandbox: 10240.")
+        Number, option("--disk-mib N", "The disk limit per agent, in MiB. Default for a closed sandbox: 10240.")
     ] = None,
     max_processes: Annotated[
-        Number, _option("--max-processes N", "The process limit per agent. Default for a closed sandbox: 512.")
+        Number, option("--max-processes N", "The process limit per agent. Default for a closed sandbox: 512.")
     ] = None,
     standby: Annotated[
-        Number, _option("--standby N", "Start N spare processes in advance (with --mode lines).")
+        Number, option("--standby N", "Start N spare processes in advance (with --mode lines).")
     ] = None,
     cost: Annotated[
-        float | None, _option("--cost N", "The price per hour, in any unit that the members agree on.")
+        float | None, option("--cost N", "The price per hour, in any unit that the members agree on.")
     ] = None,
-    tag: Annotated[Texts, _option("--tag WORD", "Add a tag that borrowers can see. Repeatable.")] = None,
+    tag: Annotated[Texts, option("--tag WORD", "Add a tag that borrowers can see. Repeatable.")] = None,
     stop: Annotated[
-        bool, _option("--stop", "Remove the agents of this type. Running tasks are allowed to finish.")
+        bool, option("--stop", "Remove the agents of this type. Running tasks are allowed to finish.")
     ] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
     usd_per_day: Annotated[
         float | None,
-        _option("--usd-per-day N", "Limit each borrower to N dollars per day. Default: 10. 0 means no limit."),
+        option("--usd-per-day N", "Limit each borrower to N dollars per day. Default: 10. 0 means no limit."),
     ] = None,
     price: Annotated[
         Texts,
-        _option(
+        option(
             "--price MODEL=RATES",
             "Set a model's price in dollars per million tokens: IN,OUT,CACHE_READ,CACHE_WRITE. Repeatable.",
         ),
     ] = None,
     premium_tiers: Annotated[
-        Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
+        Switch, option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
     ] = None,
     model_header: Annotated[
-        Texts, _option("--model-header HEADER", 'Send this header to the model server, as "name: value". Repeatable.')
+        Texts, option("--model-header HEADER", 'Send this header to the model server, as "name: value". Repeatable.')
     ] = None,
     context_window: Annotated[
-        Number, _option("--context-window N", "The context window of your server's model, in tokens.")
+        Number, option("--context-window N", "The context window of your server's model, in tokens.")
     ] = None,
     index: Annotated[
-        Texts, _option("--index KIND=URL", "Use this package index for pypi, npm or go. Repeatable.")
+        Texts, option("--index KIND=URL", "Use this package index for pypi, npm or go. Repeatable.")
     ] = None,
     tool: Annotated[
         Texts,
-        _option(
-            "--tool NAME", "Make this program from your PATH, such as cargo, available to the agent. Repeatable."
-        ),
+        option("--tool NAME", "Make this program from your PATH, such as cargo, available to the agent. Repeatable."),
     ] = None,
     keep_mib: Annotated[
-        Number, _option("--keep-mib N", "The disk limit for each borrower's workspaces, in MiB. Default: 20480.")
+        Number, option("--keep-mib N", "The disk limit for each borrower's workspaces, in MiB. Default: 20480.")
     ] = None,
     try_: Annotated[
-        Switch, _option("--try/--no-try", "Test the model first with one short turn. Default: ask if interactive.")
+        Switch, option("--try/--no-try", "Test the model first with one short turn. Default: ask if interactive.")
     ] = None,
     install: Annotated[
-        bool, _option("--install", "Download the preset's tested version, and Node.js if needed.")
+        bool, option("--install", "Download the preset's tested version, and Node.js if needed.")
     ] = False,
     warm_s: Annotated[
-        Number, _option("--warm-s N", "Keep the agent running for N seconds between turns. Default: 300.")
+        Number, option("--warm-s N", "Keep the agent running for N seconds between turns. Default: 300.")
     ] = None,
     effort: Annotated[
-        Texts, _option("--effort LEVEL", "Offer this effort level. Repeatable; the first is the default.")
+        Texts, option("--effort LEVEL", "Offer this effort level. Repeatable; the first is the default.")
     ] = None,
     works_on: Annotated[
         Text,
-        _option(
+        option(
             "--works-on REPO",
             "Have the agent work on your own git repository. It answers borrowers' questions and proposes changes"
             " for you to review.",
         ),
     ] = None,
     base: Annotated[
-        Text, _option("--base BRANCH", "With --works-on or --follow, use this branch instead of the default branch.")
+        Text, option("--base BRANCH", "With --works-on or --follow, use this branch instead of the default branch.")
     ] = None,
-    about: Annotated[Text, _option("--about TEXT", "Describe the agent in one line for borrowers.")] = None,
+    about: Annotated[Text, option("--about TEXT", "Describe the agent in one line for borrowers.")] = None,
     review_days: Annotated[
-        Number, _option("--review-days N", "Keep a change for N days while it awaits your review. Default: 7.")
+        Number, option("--review-days N", "Keep a change for N days while it awaits your review. Default: 7.")
     ] = None,
     notify: Annotated[
-        Text, _option("--notify COMMAND", "Run this command for each new review, with JSON on standard input.")
+        Text, option("--notify COMMAND", "Run this command for each new review, with JSON on standard input.")
     ] = None,
     index_token: Annotated[
         Texts,
-        _option(
+        option(
             "--index-token KIND=[URL,]FILE", "Authenticate to a package index with the token in FILE. Repeatable."
         ),
     ] = None,
     allow_image: Annotated[
-        Texts, _option("--allow-image NAME", "Allow projects to use this container image or registry. Repeatable.")
+        Texts, option("--allow-image NAME", "Allow projects to use this container image or registry. Repeatable.")
     ] = None,
     images_mib: Annotated[
-        Number, _option("--images-mib N", "The disk limit for all container images, in MiB. Default: 20480.")
+        Number, option("--images-mib N", "The disk limit for all container images, in MiB. Default: 20480.")
     ] = None,
-    add: Annotated[Texts, _option("--add SWARM", "Add a borrower. Repeatable.")] = None,
-    remove: Annotated[Texts, _option("--remove SWARM", "Remove a borrower. Repeatable.")] = None,
-    add_host: Annotated[Texts, _option("--add-host HOST", "Add an allowed host. Repeatable.")] = None,
-    add_tool: Annotated[Texts, _option("--add-tool NAME", "Add a tool. Repeatable.")] = None,
-    project: Annotated[Text, _option("--project NAME", "Your project's name. Default: its directory name.")] = None,
+    add: Annotated[Texts, option("--add SWARM", "Add a borrower. Repeatable.")] = None,
+    remove: Annotated[Texts, option("--remove SWARM", "Remove a borrower. Repeatable.")] = None,
+    add_host: Annotated[Texts, option("--add-host HOST", "Add an allowed host. Repeatable.")] = None,
+    add_tool: Annotated[Texts, option("--add-tool NAME", "Add a tool. Repeatable.")] = None,
+    project: Annotated[Text, option("--project NAME", "Your project's name. Default: its directory name.")] = None,
     follow: Annotated[
-        Switch, _option("--follow/--no-follow", "Use the latest commit from your project's remote.")
+        Switch, option("--follow/--no-follow", "Use the latest commit from your project's remote.")
     ] = None,
     concurrency: Annotated[
-        Number, _option("--concurrency N", "Run up to N tasks in each process. A Python function must be async.")
+        Number, option("--concurrency N", "Run up to N tasks in each process. A Python function must be async.")
     ] = None,
     force: _Force = False,
     hosted: Annotated[
-        Switch, _option("--hosted/--no-hosted", "Run requests as your own tasks, whose steps callers cannot see.")
+        Switch, option("--hosted/--no-hosted", "Run requests as your own tasks, whose steps callers cannot see.")
     ] = None,
     requests_per_day: Annotated[
         Number,
-        _option(
-            "--requests-per-day N", "Limit each caller to N requests per day. Default: 100000. 0 means no limit."
-        ),
+        option("--requests-per-day N", "Limit each caller to N requests per day. Default: 100000. 0 means no limit."),
     ] = None,
     subtask_depth: Annotated[
-        Number, _option("--subtask-depth N", "Allow the agent to start N levels of subtasks. Default: 2.")
+        Number, option("--subtask-depth N", "Allow the agent to start N levels of subtasks. Default: 2.")
     ] = None,
     memory_prefix: Annotated[
-        Text, _option("--memory-prefix PREFIX", "Allow the agent to use the shared memory keys with this prefix.")
+        Text, option("--memory-prefix PREFIX", "Allow the agent to use the shared memory keys with this prefix.")
     ] = None,
     topic_prefix: Annotated[
-        Text, _option("--topic-prefix PREFIX", "Allow the agent to publish on the topics with this prefix.")
+        Text, option("--topic-prefix PREFIX", "Allow the agent to publish on the topics with this prefix.")
     ] = None,
     uses_model: Annotated[
-        Switch, _option("--uses-model/--no-model", "Without a gateway, only --no-model allows spending limits.")
+        Switch, option("--uses-model/--no-model", "Without a gateway, only --no-model allows spending limits.")
     ] = None,
 ) -> None:
     """Lend a Python agent, a coding agent or any program.

@@ -5,31 +5,23 @@ from __future__ import annotations
 import time
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
-from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.text.costs import cost_text, usd_cell
 from wire.errors import Rejected, UsageError
 from wire.text import shortened
 
 BRIEF = 40  # characters of an input in the list
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
-SwarmOption = Annotated[
-    str | None, typer.Option("--swarm", metavar="SWARM", help="Consider only this borrower's tasks.")
-]
+TaskArgument = Annotated[str, argument("ID", "The task ID, or a prefix of it.")]
+SwarmOption = Annotated[str | None, option("--swarm SWARM", "Consider only this borrower's tasks.")]
 
 
 def list_(
     swarm: SwarmOption = None,
-    type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Show only tasks of this agent type.")
-    ] = None,
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Show only the N most recent tasks.")
-    ] = 50,
+    type_: Annotated[str | None, option("--type TYPE", "Show only tasks of this agent type.")] = None,
+    limit: Annotated[int, option("--limit N", "Show only the N most recent tasks.", min=1, max=1000)] = 50,
     before: BeforeOption = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -56,9 +48,7 @@ def show(
 
 def stop(
     task: TaskArgument,
-    reason: Annotated[
-        str, typer.Option("--reason", metavar="TEXT", help="Give a reason, which the borrower will see.")
-    ] = "",
+    reason: Annotated[str, option("--reason TEXT", "Give a reason, which the borrower will see.")] = "",
     swarm: SwarmOption = None,
     home: NodeOption = None,
     as_json: JsonOption = False,

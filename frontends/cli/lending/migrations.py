@@ -6,25 +6,22 @@ import sys
 import time
 from typing import Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import clean, facts, say, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from wire.errors import FailureKind, UsageError
 
 LOOK_S = 0.5  # the polling interval during a drain
 _VERBS = {"MOVING": "is moving to", "DONE": "has moved to", "UNCERTAIN": "has not been confirmed by"}
 
-MigrationArgument = Annotated[str, typer.Argument(metavar="ID", help="The migration ID, or a prefix of it.")]
+MigrationArgument = Annotated[str, argument("ID", "The migration ID, or a prefix of it.")]
 
 
 def migrate(
-    agent: Annotated[str, typer.Argument(metavar="AGENT", help="An agent on this node, or a conversation ID.")],
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Migrate only to this swarm.")] = None,
+    agent: Annotated[str, argument("AGENT", "An agent on this node, or a conversation ID.")],
+    to: Annotated[str | None, option("--to SWARM", "Migrate only to this swarm.")] = None,
     wait: Annotated[
-        bool,
-        typer.Option("--wait", help="Wait for the migration to finish. Exit with 0 if it succeeded, or 6 if not."),
+        bool, option("--wait", "Wait for the migration to finish. Exit with 0 if it succeeded, or 6 if not.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -67,7 +64,7 @@ def cancel(
 def reclaim(
     migration: MigrationArgument,
     stopped: Annotated[
-        bool, typer.Option("--stopped", help="Confirm that the other node is lost and that the agent has stopped.")
+        bool, option("--stopped", "Confirm that the other node is lost and that the agent has stopped.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -80,8 +77,8 @@ def reclaim(
 
 
 def drain(
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until no agent is running a task on this node.")] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Resume accepting tasks.")] = False,
+    wait: Annotated[bool, option("--wait", "Wait until no agent is running a task on this node.")] = False,
+    undo: Annotated[bool, option("--undo", "Resume accepting tasks.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,

@@ -4,28 +4,19 @@ from __future__ import annotations
 
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 
 
 def update(
-    type_: Annotated[
-        str | None, typer.Argument(metavar="TYPE", help="Update only the agent of this type. Default: all.")
-    ] = None,
+    type_: Annotated[str | None, argument("TYPE", "Update only the agent of this type. Default: all.")] = None,
     agent: Annotated[
-        str | None,
-        typer.Option("--agent", metavar="VERSION", help="Update only the agent, to this version or `latest`."),
+        str | None, option("--agent VERSION", "Update only the agent, to this version or `latest`.")
     ] = None,
     prices: Annotated[
         str | None,
-        typer.Option(
-            "--prices",
-            metavar="VERSION",
-            help="Update only the model prices, using this version of genai-prices or `latest`.",
-        ),
+        option("--prices VERSION", "Update only the model prices, using this version of genai-prices or `latest`."),
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,

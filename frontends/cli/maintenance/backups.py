@@ -6,12 +6,10 @@ import time
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
-from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
+from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, argument, between, option
 from wire.text import counted
 from zenmesh.codes import Code
 
@@ -29,21 +27,14 @@ _FIRST_COPY_S, _LOOK_S = 15, 0.2
 
 def add(
     request: Annotated[
-        Path,
-        typer.Argument(
-            metavar="REQUEST", resolve_path=True, help="The `backup.request` file from the backup's home."
-        ),
+        Path, argument("REQUEST", "The `backup.request` file from the backup's home.", resolve_path=True)
     ],
     root_key: RootOption = None,
     rank: Annotated[
-        int | None,
-        typer.Option("--rank", min=0, metavar="N", help="The failover order; 0 takes over first. Default: last."),
+        int | None, option("--rank N", "The failover order; 0 takes over first. Default: last.", min=0)
     ] = None,
     expires: Annotated[
-        str,
-        typer.Option(
-            "--expires", metavar="DURATION", help="How long the node stays registered as a backup, up to 365d."
-        ),
+        str, option("--expires DURATION", "How long the node stays registered as a backup, up to 365d.")
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -66,10 +57,7 @@ def add(
 
 def switch(
     peer: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[PEER_ID]", help="The backup's peer ID, or a prefix or suffix of it, if there are several."
-        ),
+        str | None, argument("[PEER_ID]", "The backup's peer ID, or a prefix or suffix of it, if there are several.")
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -87,9 +75,7 @@ def _show_switch(result: Result) -> None:
 
 
 def remove(
-    peer: Annotated[
-        str, typer.Argument(metavar="PEER_ID", help="The backup's peer ID, or a prefix or suffix of it.")
-    ],
+    peer: Annotated[str, argument("PEER_ID", "The backup's peer ID, or a prefix or suffix of it.")],
     root_key: RootOption = None,
     home: HomeOption = None,
     as_json: JsonOption = False,

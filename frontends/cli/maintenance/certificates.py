@@ -7,11 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, home_of, node_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption, between
+from frontends.cli.options import HomeOption, JsonOption, between, option
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -19,20 +17,13 @@ if TYPE_CHECKING:
 
 RootOption = Annotated[
     Path | None,
-    typer.Option(
-        "--root-key",
-        metavar="FILE",
-        resolve_path=True,
-        help="Read the root key from this file, if it is not in the home.",
-    ),
+    option("--root-key FILE", "Read the root key from this file, if it is not in the home.", resolve_path=True),
 ]
 
 
 def renew(
     root_key: RootOption = None,
-    expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long the certificate is valid, up to 365d.")
-    ] = "365d",
+    expires: Annotated[str, option("--expires DURATION", "How long the certificate is valid, up to 365d.")] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, option
 from wire.errors import FailureKind
 
 _MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
-_ModelsOption = Annotated[bool, typer.Option("--models", help="Also test each lent model. This costs a few tokens.")]
+_ModelsOption = Annotated[bool, option("--models", "Also test each lent model. This costs a few tokens.")]
 
 
 def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _ModelsOption = False) -> int:

@@ -6,14 +6,12 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
-import typer
-
 from bootstrap.home.format import home_option
 from frontends.cli.asking import Result, home_of, print_result, typed_ticket, warn
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.node.recovery_text import shared_tasks_text, show_restored_tasks
-from frontends.cli.options import HomeOption, JsonOption, ListenOption
+from frontends.cli.options import HomeOption, JsonOption, ListenOption, argument, option
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -21,24 +19,19 @@ if TYPE_CHECKING:
 
 
 def init(
-    swarm: Annotated[str, typer.Option("--swarm", metavar="NAME", help="The name of this swarm.")],
-    project: Annotated[
-        str, typer.Option("--project", metavar="NAME", help="The project that the swarm's agents work on.")
-    ],
+    swarm: Annotated[str, option("--swarm NAME", "The name of this swarm.")],
+    project: Annotated[str, option("--project NAME", "The project that the swarm's agents work on.")],
     home: HomeOption = None,
     profile: Annotated[
         Literal["lan", "wan", "spec"],
-        typer.Option(
-            "--profile", help="Use timeouts suited to a LAN (lan), the internet (wan), or slow links (spec)."
-        ),
+        option("--profile", "Use timeouts suited to a LAN (lan), the internet (wan), or slow links (spec)."),
     ] = "lan",
     listen: ListenOption = None,
     backup_of: Annotated[
         str | None,
-        typer.Option(
-            "--backup-of",
-            metavar="TICKET",
-            help="Create a backup of the swarm that issued this ticket. Use - to read it from standard input.",
+        option(
+            "--backup-of TICKET",
+            "Create a backup of the swarm that issued this ticket. Use - to read it from standard input.",
         ),
     ] = None,
     as_json: JsonOption = False,
@@ -112,11 +105,10 @@ def _show_init(result: Result) -> None:
 
 def recover(
     new_term: Annotated[
-        bool, typer.Option("--new-term", help="Start a new term: generate a new queen key and revoke the old one.")
+        bool, option("--new-term", "Start a new term: generate a new queen key and revoke the old one.")
     ] = False,
     alone: Annotated[
-        bool,
-        typer.Option("--alone", help="Confirm the term with the root key alone, when there are no other voters."),
+        bool, option("--alone", "Confirm the term with the root key alone, when there are no other voters.")
     ] = False,
     root_key: RootOption = None,
     home: HomeOption = None,
@@ -184,10 +176,8 @@ def _show_recover(result: Result) -> None:
 
 
 def export(
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="The archive to create. An existing file is never overwritten.")
-    ],
-    with_root_key: Annotated[bool, typer.Option("--with-root-key", help="Include the root key.")] = False,
+    file: Annotated[Path, argument("FILE", "The archive to create. An existing file is never overwritten.")],
+    with_root_key: Annotated[bool, option("--with-root-key", "Include the root key.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -222,7 +212,7 @@ def _show_export(result: Result) -> None:
 
 
 def restore(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="An archive from `zenmesh home export`.")],
+    file: Annotated[Path, argument("FILE", "An archive from `zenmesh home export`.")],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -11,11 +11,9 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, client_of, home_of, print_result, warn
 from frontends.cli.console import facts, say, show_text
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, option
 from frontends.text.controls import replace_control_chars
 from wire.errors import Busy, NotRunning, Rejected, UsageError, ZenmeshError
 
@@ -55,8 +53,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def logs(
-    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", help="Show the last N lines.")] = 100,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until Ctrl-C.")] = False,
+    lines: Annotated[int, option("--lines -n N", "Show the last N lines.")] = 100,
+    follow: Annotated[bool, option("--follow -f", "Print new lines until Ctrl-C.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -9,14 +9,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, home_of, print_result
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 
-Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="Write to this file.")]
+Output = Annotated[Path | None, option("--output FILE", "Write to this file.")]
 
 
 def request(output: Output = None, home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -46,7 +44,7 @@ def _show(result: Result) -> None:
 
 
 def sign(
-    request: Annotated[Path, typer.Argument(metavar="REQUEST", help="The file from `zenmesh takeover request`.")],
+    request: Annotated[Path, argument("REQUEST", "The file from `zenmesh takeover request`.")],
     root_key: RootOption = None,
     output: Output = None,
     home: HomeOption = None,
@@ -105,7 +103,7 @@ def _what(result: Result) -> dict[str, object]:
 
 
 def submit(
-    signed: Annotated[list[Path], typer.Argument(metavar="SIGNED…", help="The files from `zenmesh takeover sign`.")],
+    signed: Annotated[list[Path], argument("SIGNED…", "The files from `zenmesh takeover sign`.")],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

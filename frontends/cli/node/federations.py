@@ -10,14 +10,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-import typer
-
 from frontends.cli.asking import Result, ask, client_of, home_of, node_of, print_result, typed_ticket, warn, write_new
 from frontends.cli.console import can_ask, facts, say, table, yes_or_no
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.node.fleet import SecretOption, ticket_from
 from frontends.cli.node.recovery_text import show_recovery
-from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
+from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, argument, between, option
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
 from zenmesh.client.session import without_none
@@ -31,59 +29,51 @@ _POLL_S = 0.1
 
 AbandonOption = Annotated[
     bool,
-    typer.Option(
-        "--abandon",
-        help="Like --switch, but does not require `leave` first. Use it if the quorum is permanently lost.",
+    option(
+        "--abandon", "Like --switch, but does not require `leave` first. Use it if the quorum is permanently lost."
     ),
 ]
 VoteOption = Annotated[
     bool | None,
-    typer.Option(
+    option(
         "--vote/--no-vote",
-        help=(
-            "Make the swarm a voter. Use --vote for always-on machines and --no-vote for laptops. Default: ask if"
-            " interactive, otherwise --vote."
-        ),
+        "Make the swarm a voter. Use --vote for always-on machines and --no-vote for laptops. Default: ask if"
+        " interactive, otherwise --vote.",
     ),
 ]
 
 
 def create(
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the federation.")],
+    name: Annotated[str, option("--name NAME", "The name of the federation.")],
     admission: Annotated[
         Literal["ticket", "vote", "open"],
-        typer.Option("--admission", help="How swarms are admitted: by ticket, by ticket or vote, or open to all."),
+        option("--admission", "How swarms are admitted: by ticket, by ticket or vote, or open to all."),
     ] = "ticket",
     invites: Annotated[
         int,
-        typer.Option(
-            "--invites",
-            metavar="N",
+        option(
+            "--invites N",
+            "The number of voting members that each member can invite without the other members' approval.",
             min=0,
             max=1000,
-            help="The number of voting members that each member can invite without the other members' approval.",
         ),
     ] = 3,
     rules: Annotated[
         Literal["2", "5", "6", "8"],
-        typer.Option(
+        option(
             "--rules",
-            help=(
-                "The initial version of the federation's rules. The voters adopt version 8 by themselves, unless"
-                " their `[voting]` settings reject it."
-            ),
+            "The initial version of the federation's rules. The voters adopt version 8 by themselves, unless"
+            " their `[voting]` settings reject it.",
         ),
     ] = "8",
     home: HomeOption = None,
     as_json: JsonOption = False,
     switches: Annotated[
         bool,
-        typer.Option(
+        option(
             "--switch",
-            help=(
-                "Switch this home to the new federation. The swarm must have left its current federation or be its"
-                " only member."
-            ),
+            "Switch this home to the new federation. The swarm must have left its current federation or be its"
+            " only member.",
         ),
     ] = False,
     abandon: AbandonOption = False,
@@ -160,13 +150,12 @@ def _show_create(result: Result, *, is_first: bool) -> None:
 
 
 def admit(
-    swarm: Annotated[str, typer.Argument(metavar="SWARM", help="The name of the swarm to admit.")],
+    swarm: Annotated[str, argument("SWARM", "The name of the swarm to admit.")],
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     code: Annotated[
-        str | None,
-        typer.Option("--code", metavar="DIGITS", help="The pairing code that both you and the new member see."),
+        str | None, option("--code DIGITS", "The pairing code that both you and the new member see.")
     ] = None,
     vote: VoteOption = None,
 ) -> None:
@@ -246,7 +235,7 @@ _GIVEN_VOTE = {
 
 
 def genesis(
-    out: Annotated[Path | None, typer.Option("--out", metavar="FILE", help="Write the genesis to this file.")] = None,
+    out: Annotated[Path | None, option("--out FILE", "Write the genesis to this file.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -276,9 +265,7 @@ def genesis(
 
 
 def invite(
-    expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long the ticket is valid.")
-    ] = "24h",
+    expires: Annotated[str, option("--expires DURATION", "How long the ticket is valid.")] = "24h",
     home: HomeOption = None,
     as_json: JsonOption = False,
     vote: VoteOption = None,
@@ -314,42 +301,31 @@ def invite(
 def join(
     ticket: Annotated[
         str | None,
-        typer.Argument(
-            metavar="TICKET",
-            help=(
-                "A ticket from `zenmesh invite`, or a member's multiaddr. Use - to read the ticket from standard"
-                " input, which hides it from other users of this machine."
-            ),
+        argument(
+            "TICKET",
+            "A ticket from `zenmesh invite`, or a member's multiaddr. Use - to read the ticket from standard"
+            " input, which hides it from other users of this machine.",
         ),
     ] = None,
-    peer: Annotated[
-        str | None, typer.Option("--peer", metavar="MULTIADDR", help="Send the join request to this member.")
-    ] = None,
-    lan: Annotated[bool, typer.Option("--lan", help="Send the join request to the nodes on this LAN.")] = False,
+    peer: Annotated[str | None, option("--peer MULTIADDR", "Send the join request to this member.")] = None,
+    lan: Annotated[bool, option("--lan", "Send the join request to the nodes on this LAN.")] = False,
     federation: Annotated[
-        str | None,
-        typer.Option(
-            "--federation", metavar="ID", help="Join only the federation with this ID (64 hexadecimal digits)."
-        ),
+        str | None, option("--federation ID", "Join only the federation with this ID (64 hexadecimal digits).")
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     member: Annotated[
         str | None,
-        typer.Option(
-            "--ask",
-            metavar="MEMBER",
-            help="Pair with this member by comparing a code. Specify a name on this LAN or a multiaddr.",
+        option(
+            "--ask MEMBER", "Pair with this member by comparing a code. Specify a name on this LAN or a multiaddr."
         ),
     ] = None,
     switches: Annotated[
         bool,
-        typer.Option(
+        option(
             "--switch",
-            help=(
-                "Switch to the federation in TICKET. This swarm must have left its current federation or be its"
-                " only member."
-            ),
+            "Switch to the federation in TICKET. This swarm must have left its current federation or be its"
+            " only member.",
         ),
     ] = False,
     abandon: AbandonOption = False,
@@ -509,9 +485,7 @@ def _show_join(result: Result) -> None:
 
 
 def discover(
-    patience: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="How long to wait for responses.")
-    ] = "3s",
+    patience: Annotated[str, option("--for DURATION", "How long to wait for responses.")] = "3s",
     as_json: JsonOption = False,
 ) -> None:
     """Discover federations and swarms on the LAN with mDNS. No home or running node is required."""

@@ -8,12 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from bootstrap.run_options import RunOptions
 from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 from wire.errors import UsageError
 from wire.ids import PeerId
 
@@ -22,51 +20,41 @@ if TYPE_CHECKING:
 
 SecretOption = Annotated[
     Path | None,
-    typer.Option(
-        "--secret-file",
-        metavar="FILE",
-        help="Authenticate with the shared secret in this file, from `zenmesh federation secret`.",
+    option(
+        "--secret-file FILE", "Authenticate with the shared secret in this file, from `zenmesh federation secret`."
     ),
 ]
 ExpectOption = Annotated[
     int | None,
-    typer.Option(
-        "--expect",
-        metavar="N",
+    option(
+        "--expect N",
+        "With --secret-file, the number of machines that create the federation together and become its voters.",
         min=1,
         max=100,
-        help="With --secret-file, the number of machines that create the federation together and become its voters.",
     ),
 ]
 SharedKeysOption = Annotated[
     bool | None,
-    typer.Option(
-        "--shared/--no-shared",
-        help="In a fleet, whether tasks with a key or a session are shared by default.",
-        show_default=False,
-    ),
+    option("--shared/--no-shared", "In a fleet, whether tasks with a key or a session are shared by default."),
 ]
 AutopilotOption = Annotated[
     bool | None,
-    typer.Option(
+    option(
         "--autopilot/--no-autopilot",
-        help="Automatically replace unreachable voters and remove unreachable workers. Requires --secret-file.",
-        show_default=False,
+        "Automatically replace unreachable voters and remove unreachable workers. Requires --secret-file.",
     ),
 ]
 
 
 def secret(
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="The file to write. Use - to print the secret instead.")
-    ],
-    replace: Annotated[bool, typer.Option("--replace", help="Overwrite an existing secret file.")] = False,
+    file: Annotated[Path, argument("FILE", "The file to write. Use - to print the secret instead.")],
+    replace: Annotated[bool, option("--replace", "Overwrite an existing secret file.")] = False,
     as_json: JsonOption = False,
     recovery: Annotated[
         bool,
-        typer.Option(
+        option(
             "--recovery",
-            help="Generate a secret that moves machines to this home's federation if their own has no quorum.",
+            "Generate a secret that moves machines to this home's federation if their own has no quorum.",
         ),
     ] = False,
     home: HomeOption = None,

@@ -6,8 +6,6 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from bootstrap.home.format import home_option
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
@@ -25,6 +23,7 @@ from frontends.cli.options import (
     MdnsOption,
     MetricsOption,
     NodeOption,
+    option,
 )
 from frontends.coding.cli.waiting import open_requests_at, request_lines, waiting_at
 from frontends.text.times import duration_text
@@ -44,16 +43,14 @@ _SILENT = {
 def run(
     listen: ListenOption = None,
     bootstrap: Annotated[
-        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Connect to this member. Repeatable.")
+        list[str] | None, option("--bootstrap MULTIADDR", "Connect to this member. Repeatable.")
     ] = None,
     mdns: MdnsOption = None,
     metrics: MetricsOption = None,
     log_format: Annotated[
-        LogFormat | None, typer.Option("--log-format", help="The format of the log on standard error.")
+        LogFormat | None, option("--log-format", "The format of the log on standard error.")
     ] = None,
-    trace: Annotated[
-        Path | None, typer.Option("--trace", metavar="FILE", help="Append every trace record to this file.")
-    ] = None,
+    trace: Annotated[Path | None, option("--trace FILE", "Append every trace record to this file.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     map_port: MapPortOption = None,
@@ -110,13 +107,13 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
 
 def status(
     everyone: Annotated[
-        bool, typer.Option("--all", help="Query all members for their load, agents, tasks and token usage.")
+        bool, option("--all", "Query all members for their load, agents, tasks and token usage.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     verbose: Annotated[
-        bool, typer.Option("--verbose", "-v", help="Also show addresses, the chain, the quorum and the state root.")
+        bool, option("--verbose -v", "Also show addresses, the chain, the quorum and the state root.")
     ] = False,
 ) -> None:
     """Show pending actions, members, agents and tasks."""

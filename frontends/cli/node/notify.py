@@ -9,11 +9,9 @@ import subprocess
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 from wire.errors import NotRunning, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -25,12 +23,10 @@ _EXAMPLE = 'zenmesh notify "notify-send {title} {message}"'
 def notify(
     command: Annotated[
         str | None,
-        typer.Argument(
-            metavar="COMMAND", help="The command, in quotes. The arguments {title} and {message} are substituted."
-        ),
+        argument("COMMAND", "The command, in quotes. The arguments {title} and {message} are substituted."),
     ] = None,
-    try_: Annotated[bool, typer.Option("--try", help="Run the command now with a test message.")] = False,
-    off: Annotated[bool, typer.Option("--off", help="Remove the command.")] = False,
+    try_: Annotated[bool, option("--try", "Run the command now with a test message.")] = False,
+    off: Annotated[bool, option("--off", "Remove the command.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -10,11 +10,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, ask, client_of, home_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 from wire.errors import NotRunning, UsageError
 from wire.types import GIB, MIB
 
@@ -30,52 +28,34 @@ _MAX_LINE = 1024
 
 def relay(
     announce: Annotated[
-        list[str] | None,
-        typer.Option("--announce", metavar="HOST", help="Announce this public host name or address. Repeatable."),
+        list[str] | None, option("--announce HOST", "Announce this public host name or address. Repeatable.")
     ] = None,
     listen: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--listen", metavar="MULTIADDR", help=f"Listen on this address. Repeatable. Default: port {PORT}."
-        ),
+        list[str] | None, option("--listen MULTIADDR", f"Listen on this address. Repeatable. Default: port {PORT}.")
     ] = None,
     directory: Annotated[
-        Path, typer.Option("--dir", metavar="DIR", help="Store the relay's key, token and address in this directory.")
+        Path, option("--dir DIR", "Store the relay's key, token and address in this directory.")
     ] = Path("~/.zenmesh-relay"),
     max_nodes: Annotated[
-        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="The maximum number of connected nodes.")
+        int, option("--max-nodes N", "The maximum number of connected nodes.", min=2, max=4096)
     ] = 256,
     max_links: Annotated[
-        int,
-        typer.Option(
-            "--max-links", metavar="N", min=1, max=65536, help="The maximum number of concurrent relayed connections."
-        ),
+        int, option("--max-links N", "The maximum number of concurrent relayed connections.", min=1, max=65536)
     ] = 1024,
     per_second: Annotated[
-        int,
-        typer.Option(
-            "--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit, in MiB per second."
-        ),
+        int, option("--mib-per-second N", "The total bandwidth limit, in MiB per second.", min=1, max=10**6)
     ] = 100,
     per_day: Annotated[
         int,
-        typer.Option(
-            "--gib-per-day",
-            metavar="N",
-            min=1,
-            max=10**6,
-            help="Throttle all connections once daily traffic exceeds this amount.",
+        option(
+            "--gib-per-day N", "Throttle all connections once daily traffic exceeds this amount.", min=1, max=10**6
         ),
     ] = 100,
-    metrics: Annotated[
-        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics on this address.")
-    ] = None,
+    metrics: Annotated[str | None, option("--metrics HOST:PORT", "Serve Prometheus metrics on this address.")] = None,
     as_json: JsonOption = False,
     federation: Annotated[
         list[str] | None,
-        typer.Option(
-            "--federation", metavar="ID", help="Serve this federation. Repeatable. Default: the first that connects."
-        ),
+        option("--federation ID", "Serve this federation. Repeatable. Default: the first that connects."),
     ] = None,
 ) -> None:
     """Relay traffic between nodes that cannot connect directly. The relay cannot read the traffic."""
@@ -180,9 +160,7 @@ def typed_relays(texts: list[str]) -> list[RelayAddress]:
 
 
 def drop_relay(
-    name: Annotated[
-        str, typer.Argument(metavar="RELAY", help="The relay's HOST:PORT, as shown by `status`, or its peer ID.")
-    ],
+    name: Annotated[str, argument("RELAY", "The relay's HOST:PORT, as shown by `status`, or its peer ID.")],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -9,16 +9,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 import zenmesh
 from consensus.fields import NAME_RULE, is_name
 from frontends.cli.asking import Result, print_result, warn
 from frontends.cli.console import say
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, option
 from frontends.cli.programs.a2a_tokens import TokensOption
 from frontends.cli.programs.extras import missing_extra
-from frontends.cli.work.task_options import option
+from frontends.cli.work.task_options import setting_option
 from frontends.web.addresses import parse_listen, url_of
 from wire.errors import UsageError
 
@@ -27,48 +25,29 @@ RECONNECT_S = 10.0  # if the node is down for longer, clients should turn to ano
 
 
 def a2a(
-    agents: Annotated[
-        list[str], typer.Option("--agent", metavar="TYPE", help="Serve this agent at /TYPE. Repeatable.")
-    ],
+    agents: Annotated[list[str], option("--agent TYPE", "Serve this agent at /TYPE. Repeatable.")],
     tokens: TokensOption,
     listen: Annotated[
-        str,
-        typer.Option(
-            "--listen",
-            metavar="HOST:PORT",
-            help="Listen on this address. Beyond loopback, use --tls-cert or --public-url.",
-        ),
+        str, option("--listen HOST:PORT", "Listen on this address. Beyond loopback, use --tls-cert or --public-url.")
     ] = "127.0.0.1:7434",
     public_url: Annotated[
-        str | None,
-        typer.Option(
-            "--public-url", metavar="URL", help="The URL of your proxy or load balancer, for the agent cards."
-        ),
+        str | None, option("--public-url URL", "The URL of your proxy or load balancer, for the agent cards.")
     ] = None,
     certificate: Annotated[
-        Path | None, typer.Option("--tls-cert", metavar="FILE", help="Serve HTTPS with this PEM certificate chain.")
+        Path | None, option("--tls-cert FILE", "Serve HTTPS with this PEM certificate chain.")
     ] = None,
-    key: Annotated[
-        Path | None,
-        typer.Option("--tls-key", metavar="FILE", help="The certificate's key, if it is in its own file."),
-    ] = None,
+    key: Annotated[Path | None, option("--tls-key FILE", "The certificate's key, if it is in its own file.")] = None,
     shared: Annotated[
         bool | None,
-        typer.Option(
-            "--shared/--no-shared",
-            help="Use the fleet's shared tasks, so that any machine can serve any request.",
-            show_default=False,
-        ),
+        option("--shared/--no-shared", "Use the fleet's shared tasks, so that any machine can serve any request."),
     ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Use only this swarm's agents.")] = None,
-    subtask_depth: Annotated[int | None, option("subtask_depth")] = None,
-    retries: Annotated[int | None, option("retries")] = None,
-    max_usd: Annotated[float | None, option("max_usd")] = None,
-    max_tasks: Annotated[
-        int, typer.Option("--max-tasks", metavar="N", min=1, max=10_000, help="Unfinished tasks for each token.")
-    ] = 100,
+    to: Annotated[str | None, option("--to SWARM", "Use only this swarm's agents.")] = None,
+    subtask_depth: Annotated[int | None, setting_option("subtask_depth")] = None,
+    retries: Annotated[int | None, setting_option("retries")] = None,
+    max_usd: Annotated[float | None, setting_option("max_usd")] = None,
+    max_tasks: Annotated[int, option("--max-tasks N", "Unfinished tasks for each token.", min=1, max=10_000)] = 100,
     max_requests: Annotated[
-        int, typer.Option("--max-requests", metavar="N", min=1, help="Open requests and streams for each token.")
+        int, option("--max-requests N", "Open requests and streams for each token.", min=1)
     ] = 250,
     home: NodeOption = None,
     credentials: CredentialsOption = None,

@@ -5,19 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, print_result, warn
 from frontends.cli.console import say
-from frontends.cli.options import JsonOption
+from frontends.cli.options import JsonOption, argument, option
 
 if TYPE_CHECKING:
     from frontends.a2a.tokens import Tokens
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The client's name, which agents see as `task.user`.")]
-TokensOption = Annotated[
-    Path, typer.Option("--tokens", metavar="FILE", help="The file with the hashes of the tokens.")
-]
+Name = Annotated[str, argument("NAME", "The client's name, which agents see as `task.user`.")]
+TokensOption = Annotated[Path, option("--tokens FILE", "The file with the hashes of the tokens.")]
 
 
 def add(name: Name, tokens: TokensOption, as_json: JsonOption = False) -> None:

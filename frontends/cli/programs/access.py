@@ -6,33 +6,29 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say, table
-from frontends.cli.options import HomeOption, JsonOption, between
+from frontends.cli.options import HomeOption, JsonOption, argument, between, option
 from frontends.web.scopes import Scope
 
 if TYPE_CHECKING:
     from frontends.web.grants import Grant, Grants
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The client's name, such as ci or bob-laptop.")]
+Name = Annotated[str, argument("NAME", "The client's name, such as ci or bob-laptop.")]
 
 
 def grant(
     name: Name,
     scope: Annotated[
         Scope,
-        typer.Option(
+        option(
             "--scope",
-            help=(
-                "What the client may do: `read` can view everything, `tasks` can also submit tasks and write memory,"
-                " and `admin` can also migrate agents and vote."
-            ),
+            "What the client may do: `read` can view everything, `tasks` can also submit tasks and write memory,"
+            " and `admin` can also migrate agents and vote.",
         ),
     ],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The credentials file to write.")],
-    expires: Annotated[str, typer.Option("--expires", metavar="DURATION", help="How long access lasts.")] = "365d",
+    out: Annotated[Path, option("--out FILE", "The credentials file to write.")],
+    expires: Annotated[str, option("--expires DURATION", "How long access lasts.")] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

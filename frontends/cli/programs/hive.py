@@ -9,12 +9,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypedDict
 
-import typer
-
 import zenmesh
 from frontends.cli import console
 from frontends.cli.asking import Result, home_of, print_result, warn
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -45,23 +43,19 @@ class Attached(TypedDict):
 
 
 def attach(
-    directory: Annotated[str, typer.Argument(metavar="DIR", help="The project in which you ran `hive-mind init`.")],
-    share: Annotated[
-        Texts, typer.Option(metavar="NAMESPACE", help="Let all members read this namespace. Repeatable.")
-    ] = None,
-    vote: Annotated[
-        bool, typer.Option("--vote", help="Let the hive submit proposals and vote for this swarm.")
-    ] = False,
+    directory: Annotated[str, argument("DIR", "The project in which you ran `hive-mind init`.")],
+    share: Annotated[Texts, option("--share NAMESPACE", "Let all members read this namespace. Repeatable.")] = None,
+    vote: Annotated[bool, option("--vote", "Let the hive submit proposals and vote for this swarm.")] = False,
     lend: Annotated[
-        Texts, typer.Option(metavar="ROLE", help="Lend this role: researcher, coder, analyst or tester. Repeatable.")
+        Texts, option("--lend ROLE", "Lend this role: researcher, coder, analyst or tester. Repeatable.")
     ] = None,
     preset: Annotated[
-        Text, typer.Option(metavar="NAME", help="Use this coding agent for the roles specified with --lend.")
+        Text, option("--preset NAME", "Use this coding agent for the roles specified with --lend.")
     ] = None,
-    to: Annotated[Texts, typer.Option(metavar="SWARM", help="Lend the roles to this swarm. Repeatable.")] = None,
-    key_file: Annotated[Text, typer.Option(metavar="FILE", help="Read your API key from this file.")] = None,
-    model: Annotated[Texts, typer.Option(metavar="NAME", help="Allow only this model. Repeatable.")] = None,
-    model_url: Annotated[Text, typer.Option(metavar="URL", help="Use this model server.")] = None,
+    to: Annotated[Texts, option("--to SWARM", "Lend the roles to this swarm. Repeatable.")] = None,
+    key_file: Annotated[Text, option("--key-file FILE", "Read your API key from this file.")] = None,
+    model: Annotated[Texts, option("--model NAME", "Allow only this model. Repeatable.")] = None,
+    model_url: Annotated[Text, option("--model-url URL", "Use this model server.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -6,12 +6,10 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import warn
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, option
 from frontends.cli.programs.extras import missing_extra
-from frontends.cli.work.task_options import option
+from frontends.cli.work.task_options import setting_option
 from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import UsageError
 
@@ -25,16 +23,10 @@ def mcp(
     no_settings: NoSettingsOption = False,
     agents: Annotated[
         list[str] | None,
-        typer.Option(
-            "--agent",
-            metavar="TYPE",
-            help="Offer this agent as a typed tool, instead of the generic tools. Repeatable.",
-        ),
+        option("--agent TYPE", "Offer this agent as a typed tool, instead of the generic tools. Repeatable."),
     ] = None,
-    to: Annotated[
-        str | None, typer.Option("--to", metavar="SWARM", help="With --agent, use only this swarm's agents.")
-    ] = None,
-    subtask_depth: Annotated[int | None, option("subtask_depth")] = None,
+    to: Annotated[str | None, option("--to SWARM", "With --agent, use only this swarm's agents.")] = None,
+    subtask_depth: Annotated[int | None, setting_option("subtask_depth")] = None,
 ) -> None:
     """Serve tasks and memory, or the chosen agents, as MCP tools.
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import time
 from typing import Annotated, Any
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, between, option
 from frontends.cli.work.agent_documentation import fetch_documentation, show_documentation
 from frontends.cli.work.agent_rows import merge_repeats
 from frontends.cli.work.agent_schemas import fetch_schemas, show_schemas
@@ -32,14 +30,9 @@ def agents(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     everyone: Annotated[
-        bool,
-        typer.Option(
-            "--all", help="Show the agents of all members, including offline ones, and who has leased them."
-        ),
+        bool, option("--all", "Show the agents of all members, including offline ones, and who has leased them.")
     ] = False,
-    type_: Annotated[
-        str | None, typer.Argument(metavar="[TYPE]", help="Show the full documentation of this agent type.")
-    ] = None,
+    type_: Annotated[str | None, argument("[TYPE]", "Show the full documentation of this agent type.")] = None,
 ) -> None:
     """List your own agents and those that you can borrow."""
     if type_ is not None and everyone:
@@ -66,39 +59,26 @@ def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: Cr
 
 
 def request(
-    type_: Annotated[str, typer.Argument(metavar="TYPE", help="The agent type, as listed by `zenmesh agents`.")],
-    count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="The number of agents.")] = 1,
-    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="The duration of the lease.")] = "2h",
-    budget: Annotated[
-        float | None, typer.Option("--budget", metavar="N", help="The maximum price per agent per hour.")
-    ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Lease only from this swarm.")] = None,
+    type_: Annotated[str, argument("TYPE", "The agent type, as listed by `zenmesh agents`.")],
+    count: Annotated[int, option("--count N", "The number of agents.", min=1, max=1000)] = 1,
+    duration: Annotated[str, option("--for DURATION", "The duration of the lease.")] = "2h",
+    budget: Annotated[float | None, option("--budget N", "The maximum price per agent per hour.")] = None,
+    to: Annotated[str | None, option("--to SWARM", "Lease only from this swarm.")] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     at: Annotated[
-        str | None,
-        typer.Option("--at", metavar="TIME", help="Book the agents for this time, such as 15:00 or 'fri 9am UTC'."),
+        str | None, option("--at TIME", "Book the agents for this time, such as 15:00 or 'fri 9am UTC'.")
     ] = None,
     within: Annotated[
-        str | None,
-        typer.Option("--within", metavar="DURATION", help="Allow the booking to start up to this long after --at."),
+        str | None, option("--within DURATION", "Allow the booking to start up to this long after --at.")
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the lenders' offers without booking.")] = False,
-    context: Annotated[
-        str | None, typer.Option("--context", metavar="TEXT", help="Tell the lender what the agents are for.")
-    ] = None,
+    dry_run: Annotated[bool, option("--dry-run", "Show the lenders' offers without booking.")] = False,
+    context: Annotated[str | None, option("--context TEXT", "Tell the lender what the agents are for.")] = None,
     priority: Annotated[
-        str,
-        typer.Option(
-            "--priority",
-            metavar="P",
-            help="The priority of the request and its lease: low, normal, high or critical.",
-        ),
+        str, option("--priority P", "The priority of the request and its lease: low, normal, high or critical.")
     ] = "normal",
-    wait: Annotated[
-        str | None, typer.Option("--wait", metavar="DURATION", help="If no agent is free, wait up to this long.")
-    ] = None,
+    wait: Annotated[str | None, option("--wait DURATION", "If no agent is free, wait up to this long.")] = None,
 ) -> None:
     """Lease agents now, or book them for later.
 
@@ -133,7 +113,7 @@ def request(
 
 
 def release(
-    lease: Annotated[str, typer.Argument(metavar="LEASE", help="The lease or booking ID, or a prefix of it.")],
+    lease: Annotated[str, argument("LEASE", "The lease or booking ID, or a prefix of it.")],
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,

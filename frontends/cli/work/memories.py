@@ -10,23 +10,19 @@ import json
 import shlex
 from typing import Annotated, Any, NoReturn
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from wire.errors import UsageError
 from wire.text import clean, escape
 from zenmesh.client.session import without_none
 
-Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
-SwarmOption = Annotated[
-    str | None, typer.Option("--swarm", metavar="SWARM", help="Read only this swarm's memory, by name or ID.")
-]
+Key = Annotated[str, argument("KEY", "The key.")]
+SwarmOption = Annotated[str | None, option("--swarm SWARM", "Read only this swarm's memory, by name or ID.")]
 ReplicatedOption = Annotated[
-    bool, typer.Option("--replicated", help="Wait until the write is replicated to enough other members.")
+    bool, option("--replicated", "Wait until the write is replicated to enough other members.")
 ]
-Element = Annotated[str, typer.Argument(metavar="ELEMENT", help="The element, as JSON or plain text.")]
+Element = Annotated[str, argument("ELEMENT", "The element, as JSON or plain text.")]
 
 _QUOTE = "quote a string twice, once for the shell and once for JSON: '\"hello\"'"
 PIPED = "`jq -Rs .` converts text to JSON"
@@ -34,10 +30,8 @@ PIPED = "`jq -Rs .` converts text to JSON"
 
 def put(
     key: Key,
-    value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON. Use - to read standard input.")],
-    shared: Annotated[
-        bool, typer.Option("--shared", help="Write to a key that all swarms share. The last write wins.")
-    ] = False,
+    value: Annotated[str, argument("JSON", "The value, as JSON. Use - to read standard input.")],
+    shared: Annotated[bool, option("--shared", "Write to a key that all swarms share. The last write wins.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -79,12 +73,9 @@ def discard(
 
 def incr(
     key: Key,
-    by: Annotated[int, typer.Argument(metavar="N", help="The amount to add. A negative number subtracts.")] = 1,
+    by: Annotated[int, argument("N", "The amount to add. A negative number subtracts.")] = 1,
     once: Annotated[
-        str | None,
-        typer.Option(
-            "--once", metavar="ID", help="Make the increment idempotent: repeating it with the same ID has no effect."
-        ),
+        str | None, option("--once ID", "Make the increment idempotent: repeating it with the same ID has no effect.")
     ] = None,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
@@ -101,7 +92,7 @@ def incr(
 def get(
     key: Key,
     swarm: SwarmOption = None,
-    shared: Annotated[bool, typer.Option("--shared", help="Read the shared value, set or counter.")] = False,
+    shared: Annotated[bool, option("--shared", "Read the shared value, set or counter.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
@@ -117,20 +108,16 @@ def get(
 
 
 def ls(
-    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="List only keys with this prefix.")] = "",
+    prefix: Annotated[str, argument("PREFIX", "List only keys with this prefix.")] = "",
     swarm: SwarmOption = None,
     shared: Annotated[
-        bool, typer.Option("--shared", help="List the shared keys, grouped into values, sets and counters.")
+        bool, option("--shared", "List the shared keys, grouped into values, sets and counters.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
-    limit: Annotated[
-        int | None, typer.Option("--limit", metavar="N", min=1, help="List only the first N keys.")
-    ] = None,
-    after: Annotated[
-        str | None, typer.Option("--after", metavar="KEY", help="List only keys after this one.")
-    ] = None,
+    limit: Annotated[int | None, option("--limit N", "List only the first N keys.", min=1)] = None,
+    after: Annotated[str | None, option("--after KEY", "List only keys after this one.")] = None,
 ) -> None:
     """List the keys of every swarm."""
     _either(shared, swarm)
@@ -146,7 +133,7 @@ def ls(
 
 def rm(
     key: Key,
-    shared: Annotated[bool, typer.Option("--shared", help="Remove the shared value, set or counter.")] = False,
+    shared: Annotated[bool, option("--shared", "Remove the shared value, set or counter.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,

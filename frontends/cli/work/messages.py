@@ -9,10 +9,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work.memories import PIPED, ReplicatedOption, parsed
 from wire.errors import UsageError
 from wire.text import clean
@@ -21,8 +19,8 @@ from zenmesh.errors import MessagesMissed
 
 
 def publish(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The topic, such as orders/new.")],
-    value: Annotated[str, typer.Argument(metavar="JSON", help="The message, as JSON. Use - to read standard input.")],
+    topic: Annotated[str, argument("TOPIC", "The topic, such as orders/new.")],
+    value: Annotated[str, argument("JSON", "The message, as JSON. Use - to read standard input.")],
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -36,13 +34,12 @@ def publish(
 
 
 def subscribe(
-    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Receive only topics with this prefix.")] = "",
-    replay: Annotated[bool, typer.Option("--replay", help="Start with the oldest retained messages.")] = False,
+    prefix: Annotated[str, argument("PREFIX", "Receive only topics with this prefix.")] = "",
+    replay: Annotated[bool, option("--replay", "Start with the oldest retained messages.")] = False,
     cursor_file: Annotated[
-        Path | None,
-        typer.Option("--cursor-file", metavar="FILE", help="Save the position in this file, and resume from it."),
+        Path | None, option("--cursor-file FILE", "Save the position in this file, and resume from it.")
     ] = None,
-    count: Annotated[int | None, typer.Option("--count", metavar="N", min=1, help="Exit after N messages.")] = None,
+    count: Annotated[int | None, option("--count N", "Exit after N messages.", min=1)] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,

@@ -6,31 +6,25 @@ import json
 from itertools import islice
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work.task_options import SharedFilter
 from frontends.text.times import ago
 
 _UNKNOWN_HERE = "no such session on this node: if a hosted agent has it, the session's next task erases its state"
 
-_Type = Annotated[str, typer.Argument(metavar="TYPE", help="The agent type.")]
-_Name = Annotated[str, typer.Argument(metavar="NAME", help="The session's name.")]
-_Caller = Annotated[
-    str | None, typer.Option("--caller", metavar="SWARM", help="For an agent that you host: whose session it is.")
-]
+_Type = Annotated[str, argument("TYPE", "The agent type.")]
+_Name = Annotated[str, argument("NAME", "The session's name.")]
+_Caller = Annotated[str | None, option("--caller SWARM", "For an agent that you host: whose session it is.")]
 
 
 def list_(
-    type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Include only sessions of this agent type.")
-    ] = None,
+    type_: Annotated[str | None, option("--type TYPE", "Include only sessions of this agent type.")] = None,
     prefix: Annotated[
-        str | None, typer.Option("--prefix", metavar="TEXT", help="With --type, include only names with this prefix.")
+        str | None, option("--prefix TEXT", "With --type, include only names with this prefix.")
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="Show only the first N sessions.")] = 100,
+    limit: Annotated[int, option("--limit N", "Show only the first N sessions.", min=1)] = 100,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,

@@ -17,10 +17,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import node_of, print_json, warn
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.memories import parsed
 from frontends.cli.work.task_progress import Bar
@@ -39,17 +37,10 @@ _LISTED = 10  # the most line numbers in a warning
 
 @shared.with_task_options
 def map_(
-    type_: Annotated[
-        str, typer.Option("--type", metavar="TYPE", help="The agent type, as listed by `zenmesh agents`.")
-    ],
-    file: Annotated[
-        str, typer.Argument(metavar="FILE", help="A file with one input per line. Use - to read standard input.")
-    ] = "-",
-    text: Annotated[bool, typer.Option("--text", help="Treat each line as text instead of JSON.")] = False,
-    key: Annotated[
-        str | None,
-        typer.Option("--key", metavar="K", help="Name the batch, so that a rerun skips the finished lines."),
-    ] = None,
+    type_: Annotated[str, option("--type TYPE", "The agent type, as listed by `zenmesh agents`.")],
+    file: Annotated[str, argument("FILE", "A file with one input per line. Use - to read standard input.")] = "-",
+    text: Annotated[bool, option("--text", "Treat each line as text instead of JSON.")] = False,
+    key: Annotated[str | None, option("--key K", "Name the batch, so that a rerun skips the finished lines.")] = None,
     *,
     options: TaskOptions,
     home: NodeOption = None,

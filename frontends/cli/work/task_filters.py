@@ -6,56 +6,40 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Annotated
 
-import typer
-
-from frontends.cli.options import between, duration
+from frontends.cli.options import between, duration, option
 from wire.errors import UsageError
 from zenmesh.client.finding import filters
 from zenmesh.client.session import without_none
 
-KeyFilter = Annotated[str | None, typer.Option("--key", metavar="K", help="Include only tasks with this key.")]
-KeyPrefixFilter = Annotated[
-    str | None, typer.Option("--key-prefix", metavar="TEXT", help="Include only tasks whose key starts with TEXT.")
-]
+KeyFilter = Annotated[str | None, option("--key K", "Include only tasks with this key.")]
+KeyPrefixFilter = Annotated[str | None, option("--key-prefix TEXT", "Include only tasks whose key starts with TEXT.")]
 SinceFilter = Annotated[
-    str | None,
-    typer.Option(
-        "--since", metavar="TIME", help="Exclude tasks that ended before this time, e.g. 2h or 2027-01-31T09:00."
-    ),
+    str | None, option("--since TIME", "Exclude tasks that ended before this time, e.g. 2h or 2027-01-31T09:00.")
 ]
-UntilFilter = Annotated[
-    str | None, typer.Option("--until", metavar="TIME", help="Include only tasks that ended before this time.")
-]
+UntilFilter = Annotated[str | None, option("--until TIME", "Include only tasks that ended before this time.")]
 UserFilter = Annotated[
-    str | None,
-    typer.Option("--user", metavar="NAME", help="Include only this user's tasks, and those that they started."),
+    str | None, option("--user NAME", "Include only this user's tasks, and those that they started.")
 ]
 SessionFilter = Annotated[
-    str | None,
-    typer.Option("--session", metavar="NAME", help="Include only this session's tasks, and those that they started."),
+    str | None, option("--session NAME", "Include only this session's tasks, and those that they started.")
 ]
 CallerFilter = Annotated[
     str | None,
-    typer.Option(
-        "--caller",
-        metavar="SWARM",
-        help="Include only this swarm's requests to your hosted agents. --key, --user and --session then refer to"
+    option(
+        "--caller SWARM",
+        "Include only this swarm's requests to your hosted agents. --key, --user and --session then refer to"
         " its names.",
     ),
 ]
 WaitingForFilter = Annotated[
     str | None,
-    typer.Option(
-        "--waiting-for",
-        metavar="KIND",
-        help="Include only open tasks that are waiting for this, e.g. step, retry, answer, session or agent.",
+    option(
+        "--waiting-for KIND",
+        "Include only open tasks that are waiting for this, e.g. step, retry, answer, session or agent.",
     ),
 ]
 MinWaitFilter = Annotated[
-    str | None,
-    typer.Option(
-        "--min-wait", metavar="DURATION", help="Include only open tasks that have been waiting this long, e.g. 10m."
-    ),
+    str | None, option("--min-wait DURATION", "Include only open tasks that have been waiting this long, e.g. 10m.")
 ]
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import json
 from typing import Annotated
 
-import typer
-
 from frontends.cli import console
 from frontends.cli.asking import node_of, print_result, typed_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.memories import parsed
 from frontends.text.times import ago
@@ -20,17 +18,12 @@ MAX_SHOWN = 60  # characters of a message or its error
 
 
 def send(
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name that the worker is receiving.")],
+    name: Annotated[str, option("--name NAME", "The name that the worker is receiving.")],
     task: shared.OptionalTaskArgument = None,
-    text: Annotated[
-        str | None, typer.Option("--text", metavar="TEXT", help="Send this text. Use - to read standard input.")
-    ] = None,
-    input_: Annotated[
-        str | None, typer.Option("--input", metavar="JSON", help="Send this JSON. Use - to read standard input.")
-    ] = None,
+    text: Annotated[str | None, option("--text TEXT", "Send this text. Use - to read standard input.")] = None,
+    input_: Annotated[str | None, option("--input JSON", "Send this JSON. Use - to read standard input.")] = None,
     message_key: Annotated[
-        str | None,
-        typer.Option("--message-key", metavar="K", help="Do not store the message again if this key was used."),
+        str | None, option("--message-key K", "Do not store the message again if this key was used.")
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,

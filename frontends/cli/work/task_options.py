@@ -8,9 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
-import typer
-
-from frontends.cli.options import between
+from frontends.cli.options import argument, between, option
 from wire.errors import UsageError
 from zenmesh.common.settings import SETTINGS, Setting, offered_by
 
@@ -25,93 +23,67 @@ _PARSED = ("priority", "deadline_s", "delay_s")  # the command line accepts thes
 _DEFAULTS = {"priority": "normal", "retries": 0}
 
 
-def option(name: str) -> Any:
+def setting_option(name: str) -> Any:
     """Return the Typer option for a setting."""
     setting = SETTINGS[name]
-    flag, _, metavar = setting.flag.partition(" ")
     least, most = setting.bounds if setting.bounds and name not in _PARSED else (None, None)
-    return typer.Option(flag, metavar=metavar or None, min=least, max=most, help=setting.help)
+    return option(setting.flag, setting.help, min=least, max=most)
 
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
-OptionalTaskArgument = Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
-KeyOption = Annotated[
-    str | None, typer.Option("--key", metavar="K", help="Select the newest task with this key, instead of an ID.")
-]
-ExcludeOption = Annotated[list[str] | None, option("exclude")]
-IncludeOption = Annotated[list[str] | None, option("include")]
-HistoryOption = Annotated[bool, option("history")]
-SetupOption = Annotated[str | None, option("setup")]
-CheckOption = Annotated[str | None, option("check")]
-ToOption = Annotated[list[str] | None, option("to")]
-MaxUsdOption = Annotated[float | None, option("max_usd")]
-ModelOption = Annotated[str | None, option("model")]
-EffortOption = Annotated[str | None, option("effort")]
-PlanOption = Annotated[bool, option("plan")]
-AttachOption = Annotated[list[str] | None, option("attach")]
+TaskArgument = Annotated[str, argument("ID", "The task ID, or a prefix of it.")]
+OptionalTaskArgument = Annotated[str | None, argument("ID", "The task ID, or a prefix of it.")]
+KeyOption = Annotated[str | None, option("--key K", "Select the newest task with this key, instead of an ID.")]
+ExcludeOption = Annotated[list[str] | None, setting_option("exclude")]
+IncludeOption = Annotated[list[str] | None, setting_option("include")]
+HistoryOption = Annotated[bool, setting_option("history")]
+SetupOption = Annotated[str | None, setting_option("setup")]
+CheckOption = Annotated[str | None, setting_option("check")]
+ToOption = Annotated[list[str] | None, setting_option("to")]
+MaxUsdOption = Annotated[float | None, setting_option("max_usd")]
+ModelOption = Annotated[str | None, setting_option("model")]
+EffortOption = Annotated[str | None, setting_option("effort")]
+PlanOption = Annotated[bool, setting_option("plan")]
+AttachOption = Annotated[list[str] | None, setting_option("attach")]
 ProjectOption = Annotated[
     str | None,
-    typer.Option(
-        "--project",
-        metavar="NAME",
-        help="Select an agent by project name instead of by --type. Run `zenmesh agents` to list projects.",
+    option(
+        "--project NAME",
+        "Select an agent by project name instead of by --type. Run `zenmesh agents` to list projects.",
     ),
 ]
-OutOption = Annotated[
-    Path | None, typer.Option("--out", metavar="DIR", help="Save the agent's files to this new or empty directory.")
-]
-ApplyOption = Annotated[
-    bool, typer.Option("--apply", help="Wait for the task, then merge the agent's changes into your files.")
-]
+OutOption = Annotated[Path | None, option("--out DIR", "Save the agent's files to this new or empty directory.")]
+ApplyOption = Annotated[bool, option("--apply", "Wait for the task, then merge the agent's changes into your files.")]
 BranchOption = Annotated[
-    str | None,
-    typer.Option(
-        "--branch", metavar="NAME", help="Put the agent's commits on this branch, without modifying your files."
-    ),
+    str | None, option("--branch NAME", "Put the agent's commits on this branch, without modifying your files.")
 ]
-RawOption = Annotated[
-    bool, typer.Option("--raw", help="Wait for the task, then print the agent's exact output bytes.")
-]
+RawOption = Annotated[bool, option("--raw", "Wait for the task, then print the agent's exact output bytes.")]
 SharedOption = Annotated[
-    bool, typer.Option("--shared", help="Use the fleet's shared tasks, which survive the loss of this machine.")
+    bool, option("--shared", "Use the fleet's shared tasks, which survive the loss of this machine.")
 ]
 ShareOption = Annotated[
     bool | None,
-    typer.Option(
+    option(
         "--shared/--no-shared",
-        help="Store the task in the fleet, or only on this machine. In a fleet, --key and --session need this.",
-        show_default=False,
+        "Store the task in the fleet, or only on this machine. In a fleet, --key and --session need this.",
     ),
 ]
 SharedFilter = Annotated[
-    bool | None,
-    typer.Option(
-        "--shared/--no-shared",
-        help="Include only the fleet's shared tasks, or only this node's own.",
-        show_default=False,
-    ),
+    bool | None, option("--shared/--no-shared", "Include only the fleet's shared tasks, or only this node's own.")
 ]
-NoRerunOption = Annotated[
-    bool, typer.Option("--no-rerun", help="With --key, reuse a task even if it failed or was cancelled.")
-]
-QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Hide the agent's live output.")]
+NoRerunOption = Annotated[bool, option("--no-rerun", "With --key, reuse a task even if it failed or was cancelled.")]
+QuietOption = Annotated[bool, option("--quiet -q", "Hide the agent's live output.")]
 StateFilter = Annotated[
-    str | None,
-    typer.Option("--state", metavar="STATE", help=f"Include only tasks in this state: {', '.join(STATES)}."),
+    str | None, option("--state STATE", f"Include only tasks in this state: {', '.join(STATES)}.")
 ]
-SwarmFilter = Annotated[
-    str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
-]
-TypeFilter = Annotated[
-    str | None, typer.Option("--type", metavar="TYPE", help="Include only tasks of this agent type.")
-]
+SwarmFilter = Annotated[str | None, option("--swarm SWARM", "Include only tasks that ran on this swarm.")]
+TypeFilter = Annotated[str | None, option("--type TYPE", "Include only tasks of this agent type.")]
 
 
 def annotation(name: str) -> Any:
     """Return the annotated parameter type for a setting, including its option."""
     type_: Any = str if name in _PARSED else SETTINGS[name].type
     type_ = list[str] if type_ is list else type_
-    return Annotated[type_ if type_ is bool or name in _DEFAULTS else type_ | None, option(name)]
+    return Annotated[type_ if type_ is bool or name in _DEFAULTS else type_ | None, setting_option(name)]
 
 
 def with_task_options(command: Callable[..., int]) -> Callable[..., int]:

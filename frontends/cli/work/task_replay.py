@@ -10,11 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypedDict
 
-import typer
-
 from frontends.cli.asking import home_of, node_of, print_json
 from frontends.cli.console import say
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from wire.errors import FailureKind
@@ -71,10 +69,8 @@ class Replayed(TypedDict):
 
 
 def replay(
-    worker: Annotated[str, typer.Argument(metavar="WORKER", help="MODULE:FUNCTION, or a type that this node lends.")],
-    tasks: Annotated[
-        list[str] | None, typer.Argument(metavar="ID", help="Task IDs. Default: the worker's unfinished tasks.")
-    ] = None,
+    worker: Annotated[str, argument("WORKER", "MODULE:FUNCTION, or a type that this node lends.")],
+    tasks: Annotated[list[str] | None, argument("ID", "Task IDs. Default: the worker's unfinished tasks.")] = None,
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     swarm: shared.SwarmFilter = None,
@@ -88,13 +84,10 @@ def replay(
     waiting_for: filters.WaitingForFilter = None,
     min_wait: filters.MinWaitFilter = None,
     is_shared: shared.SharedFilter = None,
-    is_open: Annotated[bool, typer.Option("--open", help="Give the worker your files and network.")] = False,
-    read: Annotated[
-        list[str] | None, typer.Option("--read", metavar="PATH", help="Let the worker read this path. Repeatable.")
-    ] = None,
+    is_open: Annotated[bool, option("--open", "Give the worker your files and network.")] = False,
+    read: Annotated[list[str] | None, option("--read PATH", "Let the worker read this path. Repeatable.")] = None,
     env: Annotated[
-        list[str] | None,
-        typer.Option("--env", metavar="NAME[=VALUE]", help="Set a variable for the worker. Repeatable."),
+        list[str] | None, option("--env NAME[=VALUE]", "Set a variable for the worker. Repeatable.")
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,

@@ -6,11 +6,9 @@ import sys
 from collections import defaultdict
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import node_of, print_json, warn
 from frontends.cli.console import can_ask, confirm, say, show_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from wire.errors import FailureKind
@@ -50,25 +48,23 @@ def input_(
 
 
 def retry(
-    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task IDs, or prefixes of them.")] = None,
-    state: Annotated[
-        str | None, typer.Option("--state", metavar="STATE", help="Retry failed (the default) or cancelled tasks.")
-    ] = None,
+    tasks: Annotated[list[str] | None, argument("ID", "Task IDs, or prefixes of them.")] = None,
+    state: Annotated[str | None, option("--state STATE", "Retry failed (the default) or cancelled tasks.")] = None,
     type_: shared.TypeFilter = None,
     swarm: shared.SwarmFilter = None,
     key: filters.KeyFilter = None,
     key_prefix: filters.KeyPrefixFilter = None,
     since: filters.SinceFilter = None,
     until: filters.UntilFilter = None,
-    all_: Annotated[bool, typer.Option("--all", help="Retry all failed tasks that have not been run again.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print how many tasks would be started.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation on a terminal.")] = False,
+    all_: Annotated[bool, option("--all", "Retry all failed tasks that have not been run again.")] = False,
+    dry_run: Annotated[bool, option("--dry-run", "Only print how many tasks would be started.")] = False,
+    yes: Annotated[bool, option("--yes", "Do not ask for confirmation on a terminal.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     is_shared: shared.SharedFilter = None,
     accept_warnings: Annotated[
-        bool, typer.Option("--accept-warnings", help="Continue after the replay warnings that stopped the tasks.")
+        bool, option("--accept-warnings", "Continue after the replay warnings that stopped the tasks.")
     ] = False,
 ) -> int:
     """Run failed tasks again, without repeating their finished steps.

@@ -6,10 +6,8 @@ import signal
 import sys
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import node_of, print_json, warn
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.text.controls import replace_control_chars
@@ -18,15 +16,12 @@ from zenmesh import StreamGap, StreamRestart, Task, Waiting
 
 def stream(
     task: shared.OptionalTaskArgument = None,
-    after: Annotated[
-        str | None, typer.Option("--after", metavar="CURSOR", help="Resume after this cursor, which --json prints.")
-    ] = None,
+    after: Annotated[str | None, option("--after CURSOR", "Resume after this cursor, which --json prints.")] = None,
     waiting: Annotated[
-        bool, typer.Option("--waiting", help="Exit when the task is waiting for an answer, and print its question.")
+        bool, option("--waiting", "Exit when the task is waiting for an answer, and print its question.")
     ] = False,
     cancel_on_close: Annotated[
-        bool,
-        typer.Option("--cancel-on-close", help="Cancel the task if this command is interrupted or cannot print."),
+        bool, option("--cancel-on-close", "Cancel the task if this command is interrupted or cannot print.")
     ] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,

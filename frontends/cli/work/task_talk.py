@@ -6,11 +6,9 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli import console
 from frontends.cli.asking import node_of, print_result, typed_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_questions import answering_user, ask, chosen, has_keyboard, how_to_answer, open_question
 from frontends.cli.work.tasks import deliver_turns
@@ -27,13 +25,13 @@ if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
 TURN_HELP = "A task ID, a conversation ID, or `last`."
-Turn = Annotated[str, typer.Argument(metavar="ID", help=TURN_HELP)]
-WaitOption = Annotated[bool, typer.Option("--wait", help="Also wait for the result, like `task wait`.")]
+Turn = Annotated[str, argument("ID", TURN_HELP)]
+WaitOption = Annotated[bool, option("--wait", "Also wait for the result, like `task wait`.")]
 
 
 def say(
     task: Turn,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="The message. Use - to read standard input.")],
+    text: Annotated[str, argument("TEXT", "The message. Use - to read standard input.")],
     attach: shared.AttachOption = None,
     wait: WaitOption = False,
     home: NodeOption = None,
@@ -54,36 +52,30 @@ def say(
 
 
 def answer(
-    task: Annotated[str | None, typer.Argument(metavar="ID", help=TURN_HELP)] = None,
+    task: Annotated[str | None, argument("ID", TURN_HELP)] = None,
     text: Annotated[
-        str | None,
-        typer.Argument(metavar="TEXT", help="An option number, free text, or the changes to make to a plan."),
+        str | None, argument("TEXT", "An option number, free text, or the changes to make to a plan.")
     ] = None,
     field: Annotated[
-        list[str] | None,
-        typer.Option("--field", metavar="NAME=ANSWER", help="Answer one part of a multi-part question. Repeatable."),
+        list[str] | None, option("--field NAME=ANSWER", "Answer one part of a multi-part question. Repeatable.")
     ] = None,
-    approve: Annotated[bool, typer.Option("--approve", help="Approve the agent's plan.")] = False,
-    reject: Annotated[bool, typer.Option("--reject", help="Reject the agent's plan.")] = False,
+    approve: Annotated[bool, option("--approve", "Approve the agent's plan.")] = False,
+    reject: Annotated[bool, option("--reject", "Reject the agent's plan.")] = False,
     wait: WaitOption = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     named: Annotated[
         str | None,
-        typer.Option(
-            "--question",
-            metavar="ID",
-            help="Answer only the question with this ID. Required for a worker's second and later questions, and when"
+        option(
+            "--question ID",
+            "Answer only the question with this ID. Required for a worker's second and later questions, and when"
             " your node is asking for your permission.",
         ),
     ] = None,
     key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
-    user: Annotated[
-        str | None,
-        typer.Option("--user", metavar="NAME", help="Record that NAME answered. Default: your login name."),
-    ] = None,
+    user: Annotated[str | None, option("--user NAME", "Record that NAME answered. Default: your login name.")] = None,
 ) -> int:
     """Answer an agent's question, or approve or reject its plan. If you give no answer, you are prompted for one."""
     if approve and reject:
@@ -138,17 +130,14 @@ def answer(
 
 
 def questions(
-    task: Annotated[
-        str | None, typer.Argument(metavar="ID", help="Only list the questions of this task and its subtasks.")
-    ] = None,
-    limit: Annotated[int, typer.Option(min=1, metavar="N", help="List at most N questions.")] = 50,
+    task: Annotated[str | None, argument("ID", "Only list the questions of this task and its subtasks.")] = None,
+    limit: Annotated[int, option("--limit N", "List at most N questions.", min=1)] = 50,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     is_shared: shared.SharedFilter = None,
     for_callers: Annotated[
-        bool,
-        typer.Option("--for-callers", help="List the questions that your hosted agents have sent to their callers."),
+        bool, option("--for-callers", "List the questions that your hosted agents have sent to their callers.")
     ] = False,
 ) -> int:
     """List the questions that workers are waiting on."""

@@ -9,12 +9,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
-import typer
-
 from bootstrap import streams
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, between, option
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
@@ -92,29 +90,23 @@ class _Delivery:
 def submit(
     type_: Annotated[
         list[str] | None,
-        typer.Option(
-            "--type", metavar="TYPE", help="The agent type, as listed by `zenmesh agents`. Repeatable with --best-of."
-        ),
+        option("--type TYPE", "The agent type, as listed by `zenmesh agents`. Repeatable with --best-of."),
     ] = None,
     text: Annotated[
-        str | None,
-        typer.Option("--text", metavar="TEXT", help="Send this prompt or other text. Use - to read standard input."),
+        str | None, option("--text TEXT", "Send this prompt or other text. Use - to read standard input.")
     ] = None,
     input_: Annotated[
-        str | None,
-        typer.Option("--input", metavar="JSON", help="Send this JSON input. Use - to read standard input."),
+        str | None, option("--input JSON", "Send this JSON input. Use - to read standard input.")
     ] = None,
     input_file: Annotated[
-        str | None, typer.Option("--input-file", metavar="FILE", help="Send this file's exact bytes as the input.")
+        str | None, option("--input-file FILE", "Send this file's exact bytes as the input.")
     ] = None,
     continues: Annotated[
-        str | None,
-        typer.Option("--continue", metavar="ID", help="Continue the conversation with this ID, or `last`."),
+        str | None, option("--continue ID", "Continue the conversation with this ID, or `last`.")
     ] = None,
     *,
     wait: Annotated[
-        bool,
-        typer.Option("--wait", help="Wait for the result. Exit with 0 if the task succeeded, or 6 if it failed."),
+        bool, option("--wait", "Wait for the result. Exit with 0 if the task succeeded, or 6 if it failed.")
     ] = False,
     apply: shared.ApplyOption = False,
     branch: shared.BranchOption = None,
@@ -124,18 +116,12 @@ def submit(
     options: TaskOptions,
     key: Annotated[
         str | None,
-        typer.Option(
-            "--key",
-            metavar="K",
-            help="An idempotency key: reusing it returns the same task, unless that task failed.",
-        ),
+        option("--key K", "An idempotency key: reusing it returns the same task, unless that task failed."),
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="List the files that would be sent, without submitting.")
-    ] = False,
+    dry_run: Annotated[bool, option("--dry-run", "List the files that would be sent, without submitting.")] = False,
     no_settings: NoSettingsOption = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
@@ -214,10 +200,7 @@ def wait(
     as_json: JsonOption = False,
     branch: shared.BranchOption = None,
     review: Annotated[
-        bool,
-        typer.Option(
-            "--review", help="Also wait for the project owner's review. Exit with 0 if the change is accepted."
-        ),
+        bool, option("--review", "Also wait for the project owner's review. Exit with 0 if the change is accepted.")
     ] = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
@@ -311,18 +294,12 @@ def list_(
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     swarm: shared.SwarmFilter = None,
-    parent: Annotated[
-        str | None, typer.Option("--parent", metavar="ID", help="Include only this task's subtasks.")
-    ] = None,
+    parent: Annotated[str | None, option("--parent ID", "Include only this task's subtasks.")] = None,
     limit: Annotated[
-        int | None,
-        typer.Option(
-            "--limit", metavar="N", min=1, help=f"Show only the N most recent tasks. Default on a terminal: {PAGE}."
-        ),
+        int | None, option("--limit N", f"Show only the N most recent tasks. Default on a terminal: {PAGE}.", min=1)
     ] = None,
     before: Annotated[
-        str | None,
-        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
+        str | None, option("--before N", "Show older tasks. N is printed at the end of the previous page.")
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -332,7 +309,7 @@ def list_(
     since: filters.SinceFilter = None,
     until: filters.UntilFilter = None,
     unresolved: Annotated[
-        bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
+        bool, option("--unresolved", "Include only failed tasks that have not been run again.")
     ] = False,
     is_shared: shared.SharedFilter = None,
     caller: filters.CallerFilter = None,
@@ -363,7 +340,7 @@ def list_(
 
 
 def check(
-    tasks: Annotated[list[str], typer.Argument(metavar="ID", help="A task ID, or several to compare.")],
+    tasks: Annotated[list[str], argument("ID", "A task ID, or several to compare.")],
     command: shared.CheckOption = None,
     setup: shared.SetupOption = None,
     home: NodeOption = None,
@@ -390,11 +367,11 @@ def check(
 
 def logs(
     task: shared.OptionalTaskArgument = None,
-    follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until the task ends.")] = False,
+    follow_: Annotated[bool, option("--follow -f", "Print new lines until the task ends.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
+    events: Annotated[bool, option("--events", "Print each event as a line of JSON.")] = False,
     key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
@@ -427,17 +404,15 @@ def cancel(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     batch: Annotated[
-        bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
+        bool, option("--batch", "Cancel the whole batch that has this key or contains this task.")
     ] = False,
     is_shared: shared.SharedOption = False,
     key: shared.KeyOption = None,
     abandon_cleanup: Annotated[
-        bool,
-        typer.Option("--abandon-cleanup", help="Give up on the on_cancel handlers of a task that was cancelled."),
+        bool, option("--abandon-cleanup", "Give up on the on_cancel handlers of a task that was cancelled.")
     ] = False,
     abandon: Annotated[
-        bool,
-        typer.Option("--abandon", help="Do not wait for a hosted agent's owner or a running once-only action."),
+        bool, option("--abandon", "Do not wait for a hosted agent's owner or a running once-only action.")
     ] = False,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
@@ -493,19 +468,15 @@ def _cancel_batch(node: Client, name: str) -> Result:
 
 
 def rm(
-    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task IDs, or prefixes of them.")] = None,
+    tasks: Annotated[list[str] | None, argument("ID", "Task IDs, or prefixes of them.")] = None,
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     older_than: Annotated[
         str | None,
-        typer.Option(
-            "--older-than",
-            metavar="DURATION",
-            help="Delete only tasks that finished more than this long ago (e.g., `7d`).",
-        ),
+        option("--older-than DURATION", "Delete only tasks that finished more than this long ago (e.g., `7d`)."),
     ] = None,
-    fetched: Annotated[bool, typer.Option("--fetched", help="Delete only tasks whose result has been read.")] = False,
-    all_: Annotated[bool, typer.Option("--all", help="Delete all finished tasks.")] = False,
+    fetched: Annotated[bool, option("--fetched", "Delete only tasks whose result has been read.")] = False,
+    all_: Annotated[bool, option("--all", "Delete all finished tasks.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -514,7 +485,7 @@ def rm(
     user: filters.UserFilter = None,
     session: filters.SessionFilter = None,
     caller: filters.CallerFilter = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Delete matching shared tasks without confirmation.")] = False,
+    yes: Annotated[bool, option("--yes", "Delete matching shared tasks without confirmation.")] = False,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their subtasks and files are deleted too."""
     fields = without_none(state=shared.state_of(state), type=type_, key=key, fetched=fetched or None)

@@ -6,11 +6,9 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, TypedDict
 
-import typer
-
 from frontends.cli.asking import Result, ask, home_of, print_result, warn
 from frontends.cli.console import can_ask, clean, say
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, argument, option
 from wire.errors import UsageError
 from zenmesh.client.target import is_home
 from zenmesh.common.policy import trusted_members
@@ -31,10 +29,9 @@ class Trusted(TypedDict):
 
 def trust(
     swarms: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[SWARM]...", help="The names or IDs to add, or '*' for every member."),
+        list[str] | None, argument("[SWARM]...", "The names or IDs to add, or '*' for every member.")
     ] = None,
-    remove: Annotated[bool, typer.Option("--remove", help="Stop trusting these swarms instead.")] = False,
+    remove: Annotated[bool, option("--remove", "Stop trusting these swarms instead.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -6,34 +6,27 @@ import re
 import time
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.lending.usage_csv import print_csv
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.errors import UsageError
 
 
 def usage(
-    days: Annotated[
-        int | None, typer.Option("--days", min=1, max=90, metavar="N", help="Show the last N days. Default: 30.")
-    ] = None,
+    days: Annotated[int | None, option("--days N", "Show the last N days. Default: 30.", min=1, max=90)] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
-    monthly: Annotated[
-        bool, typer.Option("--month", help="Show a month's totals for each swarm, type and model.")
-    ] = False,
+    monthly: Annotated[bool, option("--month", "Show a month's totals for each swarm, type and model.")] = False,
     month: Annotated[
         str | None,
-        typer.Argument(
-            metavar="MONTH",
-            help="The month to show with --month: `this`, `last`, or a month such as 2026-03. Default: `this`.",
+        argument(
+            "MONTH", "The month to show with --month: `this`, `last`, or a month such as 2026-03. Default: `this`."
         ),
     ] = None,
-    as_csv: Annotated[bool, typer.Option("--csv", help="Print the month's usage as CSV.")] = False,
+    as_csv: Annotated[bool, option("--csv", "Print the month's usage as CSV.")] = False,
 ) -> None:
     """Show token usage and cost, as lender and as borrower."""
     if not (monthly or as_csv) and month is None:
