@@ -14,7 +14,7 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 from enum import StrEnum
@@ -74,7 +74,7 @@ class State(StrEnum):
     FAILED = "failed"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Check:
     """The result of one check: its name, its state, what it found, and a suggested fix."""
 
@@ -100,7 +100,7 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
     try:
         home.check_format()
     except ConfigError as error:
-        return [Check(name="home", state=State.FAILED, found=str(error))]
+        return [Check("home", State.FAILED, str(error))]
     make_private(home.path, home.keys)  # as every command does
     try:
         subject = _Subject(home, _status(home))
@@ -118,9 +118,9 @@ def _run_check(examination: Callable[[_Subject], Iterator[Check]], subject: _Sub
     try:
         yield from examination(subject)
     except ZenmeshError as error:
-        yield Check(name=name, state=State.FAILED, found=str(error))
+        yield Check(name, State.FAILED, str(error))
     except OSError as error:
-        yield Check(name=name, state=State.FAILED, found=error.strerror or str(error))
+        yield Check(name, State.FAILED, error.strerror or str(error))
 
 
 def _status(home: Home) -> dict[str, Any] | None:
@@ -135,32 +135,27 @@ def _ask(home: Home, operation: str) -> dict[str, Any]:
 
 def _config(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
-    yield Check(name="config", state=State.OK, found=f"swarm {config.swarm}, profile {config.profile}")
+    yield Check("config", State.OK, f"swarm {config.swarm}, profile {config.profile}")
     if config.hook.program:
-        yield Check(name="hook", state=State.OK, found=f"{find_program(config)} decides how to vote")
+        yield Check("hook", State.OK, f"{find_program(config)} decides how to vote")
 
 
 def _keys(subject: _Subject) -> Iterator[Check]:
     membership = load_membership(subject.home, lambda: 0)
     if isinstance(membership, Outsider):
         yield Check(
-            name="federation",
-            state=State.WARNING,
-            found="this home does not belong to a federation yet",
-            advice=_join_advice(subject),
+            "federation", State.WARNING, "this home does not belong to a federation yet", advice=_join_advice(subject)
         )
         return
     identity = membership.identity
-    yield Check(name="keys", state=State.OK, found=f"term {identity.term}, federation {membership.genesis.name}")
+    yield Check("keys", State.OK, f"term {identity.term}, federation {membership.genesis.name}")
     if has_key(subject.home.keys, ROOT):
         yield Check(
-            name="root key",
-            state=State.WARNING,
-            found=f"{subject.home.keys / ROOT.file} is still on this machine",
-            advice=(
-                "move it to safe offline storage: anyone who has it controls the swarm, and the node does not need it"
-                " to run"
-            ),
+            "root key",
+            State.WARNING,
+            f"{subject.home.keys / ROOT.file} is still on this machine",
+            advice="move it to safe offline storage: anyone who has it controls the swarm, and the node does not"
+            " need it to run",
         )
 
 
@@ -187,7 +182,7 @@ def _secret(subject: _Subject) -> Iterator[Check]:
         warnings = [*warnings_in(subject.status)]
     for warning in warnings:
         if code_in(warning) == Code.NO_SECRET:
-            yield Check(name="secret", state=State.FAILED, found=str(warning))
+            yield Check("secret", State.FAILED, str(warning))
 
 
 def _files(subject: _Subject) -> Iterator[Check]:
@@ -195,13 +190,11 @@ def _files(subject: _Subject) -> Iterator[Check]:
     if path is not None:
         user = f"the node's user (UID {os.geteuid()})"
         yield Check(
-            name="files",
-            state=State.FAILED,
-            found=f"{path} is not readable and writable by {user}",
-            advice=(
-                f"make that user the owner of the home: sudo chown -R {os.geteuid()}"
-                f" {shlex.quote(str(subject.home.path))}"
-            ),
+            "files",
+            State.FAILED,
+            f"{path} is not readable and writable by {user}",
+            advice=f"make that user the owner of the home: sudo chown -R {os.geteuid()}"
+            f" {shlex.quote(str(subject.home.path))}",
         )
 
 
@@ -210,18 +203,15 @@ def _disk(subject: _Subject) -> Iterator[Check]:
         advice = (
             "this can indicate a failing disk (see `dmesg`): use `zenmesh home export` to save the home elsewhere"
         )
-        yield Check(name="disk", state=State.FAILED, found="the file system is read-only", advice=advice)
+        yield Check("disk", State.FAILED, "the file system is read-only", advice)
         return
     free = shutil.disk_usage(subject.home.path).free
-    enough = free >= FREE_BYTES
-    yield Check(
-        name="disk",
-        state=State.OK if enough else State.FAILED,
-        found=f"{free // (1024 * 1024)} MiB free",
-        advice="" if enough else "free up some space: the node stops if it cannot write",
-    )
-    if enough:
-        yield from _disk_speed(subject)
+    found = f"{free // (1024 * 1024)} MiB free"
+    if free < FREE_BYTES:
+        yield Check("disk", State.FAILED, found, advice="free up some space: the node stops if it cannot write")
+        return
+    yield Check("disk", State.OK, found)
+    yield from _disk_speed(subject)
 
 
 def _disk_speed(subject: _Subject) -> Iterator[Check]:
@@ -234,10 +224,10 @@ def _disk_speed(subject: _Subject) -> Iterator[Check]:
         f" {SLOW_DISK_ADVICE}"
     )
     if _sync_s(subject.home) >= SLOW_S and (again := _sync_s(subject.home)) >= SLOW_S:
-        yield Check(name="disk", state=State.FAILED, found=f"a single write takes {again:.1f} s", advice=advice)
+        yield Check("disk", State.FAILED, f"a single write takes {again:.1f} s", advice)
     elif lately := (subject.status or {}).get("slow_sync_s"):
         found = f"a single write took up to {lately} s in the last few minutes"
-        yield Check(name="disk", state=State.WARNING, found=found, advice=advice)
+        yield Check("disk", State.WARNING, found, advice)
 
 
 def _sync_s(home: Home) -> float:
@@ -252,17 +242,17 @@ def _sync_s(home: Home) -> float:
 def _node(subject: _Subject) -> Iterator[Check]:
     status = subject.status
     if subject.silence:
-        yield Check(name="node", state=State.FAILED, found=subject.silence)
+        yield Check("node", State.FAILED, subject.silence)
         return
     if status is None:
-        yield Check(name="node", state=State.WARNING, found="not running", advice="start it with `zenmesh up`")
+        yield Check("node", State.WARNING, "not running", advice="start it with `zenmesh up`")
         return
     state = State.OK if status["lifecycle"] == "OPERATIONAL" else State.WARNING
-    yield Check(name="node", state=state, found=f"{status['lifecycle']}: {status['lifecycle_reason']}")
+    yield Check("node", state, f"{status['lifecycle']}: {status['lifecycle_reason']}")
     for warning in other_version(status):
-        yield Check(name="version", state=State.WARNING, found=warning)
+        yield Check("version", State.WARNING, warning)
     if status["read_only"]:
-        yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
+        yield Check("signing", State.WARNING, str(status["read_only"]))
 
 
 def _clones(subject: _Subject) -> Iterator[Check]:
@@ -277,7 +267,7 @@ def _clones(subject: _Subject) -> Iterator[Check]:
         if "fleet" in status:
             is_own = clone["swarm"] == status["swarm"]
             advice = fleet_clone_advice(str(subject.home.path)) if is_own else OTHER_CLONE_ADVICE
-        yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=advice)
+        yield Check("clone", State.WARNING, clone["reason"], advice)
 
 
 def _quorum(subject: _Subject) -> Iterator[Check]:
@@ -290,9 +280,7 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
             f"to move this home to another federation, run {_with_root_key(home, 'join --switch -')} with a ticket,"
             f" or {_with_root_key(home, 'federation create --switch --name NAME')}"
         )
-        yield Check(
-            name="quorum", state=State.WARNING, found="this swarm is not a member of its federation", advice=advice
-        )
+        yield Check("quorum", State.WARNING, "this swarm is not a member of its federation", advice)
     elif "decide" not in status["quorum"]["can"]:
         others = " and invite the other members. They then run `zenmesh join --abandon -`"
         if "fleet" in status:
@@ -304,7 +292,7 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
         )
         errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
         found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])
-        yield Check(name="quorum", state=State.WARNING, found=found, advice=advice)
+        yield Check("quorum", State.WARNING, found, advice)
 
 
 def _with_root_key(home: Home, arguments: str) -> str:
@@ -327,21 +315,19 @@ def _agents(subject: _Subject) -> Iterator[Check]:
         missing = missing or token_problem(pool.index_tokens) or mirror_problem(pool.indexes)
         if missing:
             advice = f"fix this, or change the setting in {config.pools_file if pool.declared else 'config.toml'}"
-            yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
+            yield Check("agents", State.FAILED, missing, advice)
         else:
             yield _pool(subject, pool)
     for warning in warnings_in(subject.status or {}):  # the node has its own proxy and certificates
         if warning.code in (Code.POOL_TROUBLE, Code.POOL_REFUSED, Code.SOURCE_CHANGED, Code.NOTIFY_FAILED):
-            yield Check(name="agents", state=State.WARNING, found=str(warning))
+            yield Check("agents", State.WARNING, str(warning))
     running = (subject.status or {}).get("pools")  # a service may have fewer permissions than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
         if row["problem"]:
-            yield Check(
-                name="sandbox", state=State.WARNING, found=f"{found}: {row['problem']}", advice=row["remedy"] or ""
-            )
+            yield Check("sandbox", State.WARNING, f"{found}: {row['problem']}", advice=row["remedy"] or "")
         else:
-            yield Check(name="sandbox", state=State.OK, found=found)
+            yield Check("sandbox", State.OK, found)
 
 
 def _pool(subject: _Subject, pool: Pool) -> Check:
@@ -354,15 +340,15 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
     rows = [row for row in rows if row["type"] == pool.type]
     if on_ray and pool.count and not rows:
         found += f"; the Ray cluster at {pool.address} cannot be checked until the node is running this pool"
-        return Check(name="agents", state=State.WARNING, found=found)
+        return Check("agents", State.WARNING, found)
     problems = [row["problem"] for row in rows if row.get("problem")]
     if not problems:
-        return Check(name="agents", state=State.OK, found=found)
+        return Check("agents", State.OK, found)
     failures = [row["problem"] for row in rows if has_failed(row)]
     return Check(
-        name="agents",
-        state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
-        found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
+        "agents",
+        State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
+        f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
         advice="run `zenmesh agents` to see each agent" + ", and `ray status` to see the cluster" * on_ray,
     )
 
@@ -379,39 +365,30 @@ def _images(subject: _Subject) -> Iterator[Check]:
         row = running.get(pool.type) or images_of(pool, own, offered=not missing_programs())
         found = f"{pool.type} allows {', '.join(row['allowed'])}"
         if row["problem"]:
-            yield Check(
-                name="images", state=State.FAILED, found=f"{found}, but cannot run any images", advice=row["problem"]
-            )
+            yield Check("images", State.FAILED, f"{found}, but cannot run any images", advice=row["problem"])
         else:
             size = f"{sum(row['stored'].values()):,} of {row['limit_mib']:,} MiB"
-            yield Check(
-                name="images", state=State.OK, found=f"{found}; {len(row['stored'])} stored locally, using {size}"
-            )
+            yield Check("images", State.OK, f"{found}; {len(row['stored'])} stored locally, using {size}")
 
 
 def _lending(subject: _Subject) -> Iterator[Check]:
-    return (
-        _check_of("lending", one)
-        for one in lending_findings(config_with_all_pools(subject.home), subject.status or {})
-    )
+    return _checks_of("lending", lending_findings(config_with_all_pools(subject.home), subject.status or {}))
 
 
 def _hosts(subject: _Subject) -> Iterator[Check]:
-    findings = host_findings(
-        subject.home.path, config_with_all_pools(subject.home).agents, (subject.status or {}).get("pid")
-    )
-    return (_check_of("hosts", one) for one in findings)
+    pools, pid = config_with_all_pools(subject.home).agents, (subject.status or {}).get("pid")
+    return _checks_of("hosts", host_findings(subject.home.path, pools, pid))
 
 
 def _models(subject: _Subject) -> Iterator[Check]:
     config = config_with_all_pools(subject.home)
     pools = [pool for pool in config.agents if pool.model_api]
     if not pools:
-        yield Check(name="model", state=State.OK, found="no agent uses a model")
+        yield Check("model", State.OK, "no agent uses a model")
     for pool in pools:
         tried = try_model(subject.home, config, pool.type)
         found = f"{pool.type}: {tried.problem or 'the model responded'}. The test cost {tried.cost}{tried.caveat}"
-        yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
+        yield Check("model", State.FAILED if tried.problem else State.OK, found, advice=tried.remedy)
 
 
 def _clock(subject: _Subject) -> Iterator[Check]:
@@ -422,18 +399,15 @@ def _clock(subject: _Subject) -> Iterator[Check]:
         if peer["clock_offset_ms"] is not None and is_measured(peer["clock_offset_ms"], peer.get("rtt_ms") or 0)
     }
     if not offsets:
-        yield Check(name="clock", state=State.WARNING, found="no connected peer to compare with")
+        yield Check("clock", State.WARNING, "no connected peer to compare with")
         return
     swarm, worst = max(offsets.items(), key=lambda item: abs(item[1]))
-    fine = abs(worst) <= CLOCK_MS
-    yield Check(
-        name="clock",
-        state=State.OK if fine else State.FAILED,
-        found=f"differs from {swarm}'s clock by at most {_offset_text(abs(worst))}",
-        advice=""
-        if fine
-        else "set up NTP on both machines: other nodes delay writes from a node whose clock is ahead",
-    )
+    found = f"differs from {swarm}'s clock by at most {_offset_text(abs(worst))}"
+    if abs(worst) <= CLOCK_MS:
+        yield Check("clock", State.OK, found)
+    else:
+        advice = "set up NTP on both machines: other nodes delay writes from a node whose clock is ahead"
+        yield Check("clock", State.FAILED, found, advice)
 
 
 def _offset_text(offset_ms: int) -> str:
@@ -446,24 +420,18 @@ def _ports(subject: _Subject) -> Iterator[Check]:
         peers = subject.status["peers"]
         carried = {peer["carried_by"] for peer in peers} & {member["swarm"] for member in subject.status["members"]}
         if not addresses:
-            yield Check(
-                name="ports", state=State.FAILED, found="not listening on any address that other nodes can reach"
-            )
+            yield Check("ports", State.FAILED, "not listening on any address that other nodes can reach")
         elif carried and not any(peer["inbound"] and not peer["carried_by"] for peer in peers):
             yield Check(
-                name="ports",
-                state=State.WARNING,
-                found=(
-                    f"listening on {addresses}, but no member has connected directly; connections are relayed by"
-                    f" {carried.pop()}"
-                ),
-                advice=(
-                    "to allow direct connections to this node, open its port in the firewall or forward it on the"
-                    " router"
-                ),
+                "ports",
+                State.WARNING,
+                f"listening on {addresses}, but no member has connected directly; connections are relayed by"
+                f" {carried.pop()}",
+                advice="to allow direct connections to this node, open its port in the firewall or forward it on the"
+                " router",
             )
         else:
-            yield Check(name="ports", state=State.OK, found=f"listening on {addresses}")
+            yield Check("ports", State.OK, f"listening on {addresses}")
     if subject.status is not None or subject.silence:  # the running node holds the ports itself
         return
     for address in subject.home.config().listen:
@@ -473,57 +441,56 @@ def _ports(subject: _Subject) -> Iterator[Check]:
             with socket.socket(kind, socket.SOCK_STREAM) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind((host, int(port)))
-            yield Check(name="ports", state=State.OK, found=f"{address} is available")
+            yield Check("ports", State.OK, f"{address} is available")
         except OSError as error:
             advice = "stop the process that is using it, or specify another address in config.toml or with --listen"
-            yield Check(name="ports", state=State.FAILED, found=f"{address}: {error.strerror}", advice=advice)
+            yield Check("ports", State.FAILED, f"{address}: {error.strerror}", advice)
 
 
 def _reach(subject: _Subject) -> Iterator[Check]:
     status = subject.status
     if status is None or "relays" not in status:  # the node is not a member
         return
-    yield from (_check_of("relay", one) for one in relay_findings(status))
+    yield from _checks_of("relay", relay_findings(status))
     answers = client_of(subject.home, timeout_s=30.0).call("reach")["answers"]
-    yield _check_of("reach", reach_finding(status, answers))
+    yield from _checks_of("reach", [reach_finding(status, answers)])
 
 
 def _mdns(subject: _Subject) -> Iterator[Check]:
     if not subject.home.config().mdns:
-        yield Check(name="mdns", state=State.OK, found="disabled in config.toml")
+        yield Check("mdns", State.OK, "disabled in config.toml")
         return
     problems = subject.status.get("mdns_problems", []) if subject.status else []
     usable = [entry for entry in interface_addresses() if entry.scope is not Scope.LOOPBACK]
     if problems:
-        yield Check(name="mdns", state=State.WARNING, found="; ".join(map(str, problems)))
+        yield Check("mdns", State.WARNING, "; ".join(map(str, problems)))
     elif not usable:
         advice = "connect this machine to a LAN, or specify members with --bootstrap"
-        yield Check(name="mdns", state=State.WARNING, found="no network interface other than loopback", advice=advice)
+        yield Check("mdns", State.WARNING, "no network interface other than loopback", advice)
     else:
         interfaces = ", ".join(sorted({entry.interface for entry in usable}))
-        yield Check(name="mdns", state=State.OK, found=f"enabled in config.toml, on {interfaces}")
+        yield Check("mdns", State.OK, f"enabled in config.toml, on {interfaces}")
 
 
 def _mapping(subject: _Subject) -> Iterator[Check]:
     for warning in warnings_in(subject.status or {}):
         if warning.code == Code.PORT_NOT_MAPPED:
             advice = "forward the port manually and set `announce` to the external address, or use a relay"
-            yield Check(name="router", state=State.WARNING, found=str(warning), advice=advice)
+            yield Check("router", State.WARNING, str(warning), advice)
 
 
 def _platform(subject: _Subject) -> Iterator[Check]:
-    return (_check_of("platform", one) for one in platform_findings(subject.home.path))
+    return _checks_of("platform", platform_findings(subject.home.path))
 
 
 def _service(subject: _Subject) -> Iterator[Check]:
-    return (
-        _check_of("service", one) for one in service_findings(subject.home.path, config_with_all_pools(subject.home))
-    )
+    return _checks_of("service", service_findings(subject.home.path, config_with_all_pools(subject.home)))
 
 
-def _check_of(name: str, finding: Finding) -> Check:
-    state = State.FAILED if finding.failed else State.WARNING if finding.advice else State.OK
-    return Check(name=name, state=state, found=finding.found, advice=finding.advice)
+def _checks_of(name: str, findings: Iterable[Finding]) -> Iterator[Check]:
+    for one in findings:
+        state = State.FAILED if one.failed else State.WARNING if one.advice else State.OK
+        yield Check(name, state, one.found, one.advice)
 
 
 EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
