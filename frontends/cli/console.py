@@ -8,7 +8,8 @@ markup, and its control characters never reach the terminal.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import compress
 from typing import TYPE_CHECKING
 
 from frontends.text.controls import replace_control_chars
@@ -104,13 +105,16 @@ def facts(pairs: Mapping[str, object]) -> None:
                 console.print(Text.assemble((label, "bold"), line), soft_wrap=True)
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table, with None shown as a dash.
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]], optional: Collection[str] = ()) -> None:
+    """Print a table, with None shown as a dash. An `optional` column is omitted if no row has a value for it.
 
     To fit the terminal, the padding is reduced first, and then long columns wrap. If the terminal is still too
     narrow, each row is printed as a list of names and values.
     """
-    cells = [["-" if cell is None else clean(cell) for cell in row] for row in rows]
+    rows = list(rows)
+    is_shown = [name not in optional or any(row[at] for row in rows) for at, name in enumerate(columns)]
+    columns = list(compress(columns, is_shown))
+    cells = [["-" if cell is None else clean(cell) for cell in compress(row, is_shown)] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
     if not on_terminal():
         for row in [list(columns), *cells]:

@@ -275,9 +275,8 @@ def _show_contexts(rows: list[dict[str, Any]], id_: str) -> None:
 
 def _show_held(rows: list[dict[str, Any]]) -> None:
     now_ms = time.time() * 1000
-    decided = any(row.get("priority") for row in rows)
     table(
-        ["lease", "agent", "swarm", "task", "ends in", *["priority"] * decided],
+        ["lease", "agent", "swarm", "task", "ends in", "priority"],
         [
             [
                 row["lease"][:8],
@@ -285,10 +284,11 @@ def _show_held(rows: list[dict[str, Any]]) -> None:
                 row["swarm"],
                 None if row["task"] is None else row["task"][:8],
                 None if row["ends_ms"] is None else duration_text(max(0, (row["ends_ms"] - now_ms) / 1000)),
-                *[row.get("priority")] * decided,
+                row.get("priority"),
             ]
             for row in rows
         ],
+        optional=["priority"],
     )
 
 

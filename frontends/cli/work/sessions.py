@@ -77,9 +77,7 @@ def _show_list(result: Result) -> None:
         [one["type"], one["name"], str(len(one["tasks"])), f"{one['state_bytes']:,}", _last_task(one), one["caller"]]
         for one in sessions
     ]
-    columns = ["type", "session", "unfinished", "bytes", "last task", "caller"]
-    shown = len(columns) if any(one["caller"] for one in sessions) else -1
-    table(columns[:shown], [row[:shown] for row in rows])
+    table(["type", "session", "unfinished", "bytes", "last task", "caller"], rows, optional=["caller"])
 
 
 def _show_session(session: Result) -> None:

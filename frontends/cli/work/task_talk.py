@@ -153,24 +153,17 @@ def questions(
             [
                 one["task"][:8],
                 one["id"],
+                one.get("caller") or None,
+                one.get("user") or None,
+                shown_key(one) or None,
                 one["type"],
                 ago(one["asked_ms"]),
                 shortened(" ".join(one["text"].split()), 80),
             ]
             for one in found[:limit]
         ]
-        columns = ["task", "question", "type", "asked", "text"]
-        optional: dict[str, list[str | None]] = {
-            "key": [shown_key(one) for one in found[:limit]],
-            "user": [one.get("user") for one in found[:limit]],
-            "caller": [one.get("caller") for one in found[:limit]],
-        }
-        for column, values in optional.items():
-            if any(values):
-                columns.insert(2, column)
-                for cells, value in zip(rows, values, strict=True):
-                    cells.insert(2, value or "-")
-        console.table(columns, rows)
+        optional = "caller", "user", "key"
+        console.table(["task", "question", *optional, "type", "asked", "text"], rows, optional)
         if len(found) > limit:
             console.say("more questions are open: increase --limit to list them")
         if not for_callers:

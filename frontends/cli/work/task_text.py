@@ -220,27 +220,18 @@ def show_tasks(result: Result, filtered: bool) -> None:
         if not filtered:
             say("to see what others have run on your agents, use `zenmesh lent list`")
         return
-    rows = [
-        [row["id"][:8], row["type"], row["state"], row["swarm"], _agent(row), f"{row['progress']:.0%}", _brief(row)]
-        for row in result["tasks"]
-    ]
-    columns = ["task", "type", "state", "swarm", "agent", "progress", "note"]
-    optional = {
-        **{name: [row.get(name) for row in result["tasks"]] for name in ("caller", "user", "session")},
-        "key": [shown_key(row) or None for row in result["tasks"]],
-    }
-    for column, values in optional.items():
-        if any(values):
-            columns.insert(-1, column)
-            for cells, value in zip(rows, values, strict=True):
-                cells.insert(-1, value)
-    table(columns, rows)
+    optional = "caller", "user", "session", "key"
+    columns = ["task", "type", "state", "swarm", "agent", "progress", *optional, "note"]
+    table(columns, map(_cells, result["tasks"]), optional)
     if result.get("next") is not None:
         warn(f"to see older tasks, add --before {result['next']}")
 
 
-def _agent(task: Result) -> str | None:
-    return "(hosted)" if task.get("hosted") else task["agent"]
+def _cells(task: Result) -> list[str | None]:
+    agent = "(hosted)" if task.get("hosted") else task["agent"]
+    names = task.get("caller"), task.get("user"), task.get("session"), shown_key(task) or None
+    progress = f"{task['progress']:.0%}"
+    return [task["id"][:8], task["type"], task["state"], task["swarm"], agent, progress, *names, _brief(task)]
 
 
 def _brief(task: Result) -> str | None:
