@@ -354,10 +354,7 @@ def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
 def _offer_trial(home: Home, pool: Pool) -> None:
     from frontends.coding.cli.model_trial import try_model
 
-    if not (sys.stdin.isatty() and console.on_terminal()):
-        return
-    print("Test the model with one short turn? This may cost a few cents. [y/N] ", end="", flush=True)
-    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+    if console.can_ask() and console.confirm("Test the model with one short turn? This may cost a few cents."):
         tried = try_model(home, home.config(), pool.type)
         if tried.problem:
             raise UsageError(f"{pool.type} is now lent, but {tried}")

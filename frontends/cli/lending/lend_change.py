@@ -26,7 +26,7 @@ from bootstrap.home.format import holder_of
 from bootstrap.home.home import Home
 from bootstrap.home.kept_borrowers import is_upgraded, narrow_kept, with_kept
 from bootstrap.system.agents import newest_of
-from frontends.cli.asking import ask, warn
+from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_function import function_command, names_function, shell_python
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
@@ -212,19 +212,11 @@ def change_pool(
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None
-        edited_types: list[str] = []
-        unset: list[str] = []
-        running = save_and_reload(
-            home,
-            file,
-            edited_types.extend,
-            [type_] if deploys else [],
-            unset.extend,
-            warnings.extend,
-            force=force,
-            check_hosting=check,
-        )
-    if unset and not trusted:  # a local federation has its own warning, and cannot be restarted
+        reloaded = _save_and_deploy(home, file, [type_] if deploys else [], check, force=force)
+    running, reloaded = reloaded is not None, reloaded or {}
+    warnings += reloaded.get("schema_warnings", ())
+    # A local federation has its own warning, and cannot be restarted.
+    if (unset := reloaded.get("unset_variables")) and not trusted:
         warnings.append(
             f"agents will not receive {', '.join(unset)}, which the node's environment lacks: use"
             f" --env {unset[0]}=VALUE, or restart the node with {'it' if len(unset) == 1 else 'them'} set"
@@ -246,7 +238,7 @@ def change_pool(
         table["environment"] = [*pool.environment, *(f"{name}=***" for name, _ in pool.variables)]
     lent = _result(type_, table, running, warnings, lost)
     lent["trial"] = trial
-    if edited_types:
+    if edited_types := reloaded.get("code_changed"):
         lent["code_changed"] = edited_types
     if pool.hosted:
         lent["hosted"] = True
@@ -461,35 +453,28 @@ def restart_notice(types: Sequence[str]) -> str:
     return f"the code of {', '.join(types)} has changed: each worker restarts after its current task"
 
 
-def save_and_reload(
-    home: Home,
-    file: ConfigFile,
-    on_edited: Callable[[list[str]], None] | None = None,
-    deploy: Sequence[str] = (),
-    on_unset: Callable[[list[str]], None] | None = None,
-    on_warnings: Callable[[list[str]], None] = lambda warnings: None,
-    *,
-    force: bool = False,
-    check_hosting: Callable[[Pool], None] = lambda pool: None,
-) -> bool:
+def save_and_reload(home: Home, file: ConfigFile) -> bool:
+    """Save the config file and reload the node, without deploying code. Return False if no node is running."""
+    reloaded = _save_and_deploy(home, file, (), lambda pool: None)
+    if reloaded and (types := reloaded.get("code_changed")):
+        warn(restart_notice(types))
+    return reloaded is not None
+
+
+def _save_and_deploy(
+    home: Home, file: ConfigFile, deploy: Sequence[str], check_hosting: Callable[[Pool], None], *, force: bool = False
+) -> Result | None:
     """Save the config file, reload the node, and deploy the code of the agent types in `deploy`.
 
-    Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
-    code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
-    printed. `on_unset` is called with the environment variables that the deployed types need and the node lacks.
-    `on_warnings` is called with the warnings about their schemas and waiting tasks. `check_hosting` replaces the
-    node's check of new code if no node is running.
+    Return the node's result, or None if no node is running. In that case, `check_hosting` replaces the node's check
+    of new code. If the reload or the deployment fails, the previous file is restored.
     """
     file.save()
     try:
-        try:
-            reloaded = reload_pools(str(home.path), deploy, force=force)
-            types = reloaded.get("code_changed")
-            if on_unset:
-                on_unset(reloaded.get("unset_variables", []))
-        except NotRunning:
-            _deploy_without_node(home, file.checked(), deploy, check_hosting, force=force)
-            return False
+        with suppress(NotRunning):
+            return reload_pools(str(home.path), deploy, force=force)
+        _deploy_without_node(home, file.checked(), deploy, check_hosting, force=force)
+        return None
     except KeyboardInterrupt:
         file.restore()
         with suppress(ZenmeshError):
@@ -501,12 +486,6 @@ def save_and_reload(
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise
-    on_warnings(reloaded.get("schema_warnings", []))
-    if types and on_edited:
-        on_edited(types)
-    elif types:
-        warn(restart_notice(types))
-    return True
 
 
 def _deploy_without_node(
