@@ -50,28 +50,26 @@ class SubmittedProposal:
 
     @classmethod
     def of(
-        cls,
-        home: str | None,
-        subject: str,
-        action: str,
-        details: Mapping[str, object],
-        deadline_s: int,
-        credentials: str | None = None,
+        cls, client: Client, subject: str, action: str, details: Mapping[str, object], deadline_s: int
     ) -> SubmittedProposal:
         """Submit a proposal. Raises ZenmeshError."""
-        client = node_of(home, credentials)
         fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
         taken = client.call("propose", fields)
         return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s, taken.get("adopts_rules"))
 
     @classmethod
-    def find(cls, client: Client, action: str, details: Mapping[str, object]) -> SubmittedProposal | None:
-        """Return an open policy proposal with the same effect, whatever its reason."""
+    def of_policy(
+        cls, client: Client, action: str, details: Mapping[str, object], deadline_s: int
+    ) -> SubmittedProposal:
+        """Submit a policy proposal, or return an open one with the same effect, whatever its reason.
+
+        A second proposal would split the votes.
+        """
         wanted = POLICY, action, {**details, "reason": ""}
         for row in client.proposals():
             if (row["subject"], row["action"], {**row["details"], "reason": ""}) == wanted and row.get("left_s"):
                 return cls(client, row["proposal"], row["height"], int(row["left_s"]), was_open=True)
-        return None
+        return cls.of(client, POLICY, action, details, deadline_s)
 
     @property
     def verb(self) -> str:
@@ -94,26 +92,18 @@ def deadline_of(typed: str | None, wait: bool) -> int:
     return _AWAITED_S if wait else DEADLINE_FOR_PEOPLE_S
 
 
-def approve(
-    home: str | None, credentials: str | None, action: str, details: Mapping[str, object], as_json: bool
-) -> int:
+def approve(client: Client, action: str, details: Mapping[str, object], as_json: bool) -> int:
     """Vote for a policy change, first proposing it if no identical proposal is open.
 
     Every voter can therefore run the same command, in any order.
     """
-    client = node_of(home, credentials)
-    if (asked := SubmittedProposal.find(client, action, details)) is None:
-        asked = SubmittedProposal.of(home, POLICY, action, details, DEADLINE_FOR_PEOPLE_S, credentials)
+    asked = SubmittedProposal.of_policy(client, action, details, DEADLINE_FOR_PEOPLE_S)
     client.vote(asked.proposal, "approve", keep=True)
     result = asked.opened()
     with suppress(NoQuorum):  # it needs more votes
         result = client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
-    return _tell(
-        asked,
-        result,
-        as_json,
-        "You voted to approve the proposal. The other voters can approve it by running the same command.",
-    )
+    advice = "You voted to approve the proposal. The other voters can approve it by running the same command."
+    return _tell(asked, result, as_json, advice)
 
 
 def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:

@@ -65,10 +65,8 @@ def propose(
 ) -> int:
     """Submit a proposal for the federation to vote on."""
     deadline_s = deadline_of(deadline, wait)
-    text = typed_text(details)
-    asked = SubmittedProposal.of(
-        home, subject, action, details_of(home, text, credentials, subject), deadline_s, credentials
-    )
+    parameters = details_of(home, typed_text(details), credentials, subject)
+    asked = SubmittedProposal.of(node_of(home, credentials), subject, action, parameters, deadline_s)
     return print_decision(asked, wait, as_json)
 
 
@@ -144,7 +142,7 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
         summary = f"The federation already uses the latest protocol rules (version {rules})."
         print_result({"protocol_version": rules}, as_json, lambda _: say(summary))
         return 0
-    return approve(home, credentials, "set_protocol_version", {"version": wanted}, as_json)
+    return approve(node, "set_protocol_version", {"version": wanted}, as_json)
 
 
 def decisions(

@@ -8,7 +8,6 @@ from typing import Annotated
 from frontends.cli.asking import Result, ask, node_of, print_result, warn
 from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import (
-    POLICY,
     SubmittedProposal,
     approve,
     deadline_of,
@@ -180,8 +179,9 @@ def expel(
     That member cannot vote on it. If you are the only voter, it takes effect immediately.
     """
     states = (*BELONGS, *GONE) if with_invited else BELONGS
-    more: dict[str, object] = {"with_invited": True} if with_invited else {}
-    return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more, credentials, yes)
+    details = {"reason": reason, "with_invited": True} if with_invited else {"reason": reason}
+    deadline_s = deadline_of(deadline, wait)
+    return _ask(node_of(home, credentials), "expel", swarm, details, states, deadline_s, wait, as_json, yes)
 
 
 def reinstate(
@@ -195,24 +195,21 @@ def reinstate(
     yes: YesOption = False,
 ) -> int:
     """Propose to reinstate a member. This applies to suspended, quarantined and expelled members."""
-    return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json, None, credentials, yes)
+    deadline_s, details = deadline_of(deadline, wait), {"reason": reason}
+    return _ask(node_of(home, credentials), "reinstate", swarm, details, RETURNS, deadline_s, wait, as_json, yes)
 
 
 def _ask(
-    home: str | None,
+    node: Client,
     action: str,
     swarm: str,
-    reason: str,
+    details: Result,
     states: tuple[str, ...],
-    deadline: str | None,
+    deadline_s: int,
     wait: bool,
     as_json: bool,
-    more: dict[str, object] | None = None,
-    credentials: str | None = None,
-    yes: bool = False,
+    yes: bool,
 ) -> int:
-    deadline_s = deadline_of(deadline, wait)
-    node = node_of(home, credentials)
     rows = node.call("members")["members"]
     if action == "expel" and any(row["swarm"] == swarm and row.get("may_return") for row in rows):
         states = (*states, "LEFT")
@@ -222,11 +219,9 @@ def _ask(
     name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
     if is_immediate and action == "expel" and not yes:
         _confirm_loss_of_reviews(node, name)
-    details = {"swarm": whom, "reason": reason, **(more or {})}
-    if (asked := SubmittedProposal.find(node, action, details)) is None:  # a second proposal would split the votes
-        asked = SubmittedProposal.of(home, POLICY, action, details, deadline_s, credentials)
+    asked = SubmittedProposal.of_policy(node, action, {"swarm": whom, **details}, deadline_s)
     if is_immediate:
-        return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
+        return decide_alone(asked, as_json, _done_text(action, name, with_invited="with_invited" in details))
     return print_decision(asked, wait, as_json)
 
 
@@ -271,7 +266,7 @@ def demote(
         if any(row["swarm"] == swarm and row.get("intended") for row in status["without_vote"]):
             raise Rejected(f"{swarm} is already a non-voting member")
         whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
-        return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
+        return approve(node_of(home, None), "set_weight", {"swarm": whom, "weight": 0}, as_json)
     print_result(ask(home, "resign"), as_json, _show_resigned)
     _warn_if_no_voter_may_fail(status, home)
     return 0
