@@ -15,7 +15,7 @@ import pytest
 from typer.main import get_command
 
 from bootstrap.version import VERSION
-from frontends.cli.main import COMMANDS, GROUPS, build
+from frontends.cli.main import COMMANDS, GROUPS, build, function_of
 from frontends.cli.option_groups import OPTION_GROUPS
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
@@ -39,7 +39,7 @@ def test_every_command_has_help_json_and_a_schema(path: str) -> None:
     ran = command(*path.split(), "--help")
     assert ran.code == 0
     assert f"zenmesh {path}" in ran.out
-    assert (COMMANDS[path].__doc__ or "").split(".")[0].split(":")[0].split(";")[0] in " ".join(ran.out.split())
+    assert (function_of(path).__doc__ or "").split(".")[0].split(":")[0].split(";")[0] in " ".join(ran.out.split())
     assert "--json" in ran.out
     assert not re.search(r"x[<>]=|\[(default|required)", ran.out)
     assert schema(path.replace(" ", "-"))["title"].startswith(f"zenmesh {path}")
