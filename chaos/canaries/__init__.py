@@ -26,8 +26,6 @@ from chaos.canaries import (  # noqa: F401
     voting,
     workers,
 )
-from chaos.canaries.catalog import REGISTERED, Canary
-
-CANARIES: dict[str, Canary] = dict(sorted(REGISTERED.items()))
+from chaos.canaries.catalog import CANARIES, Canary
 
 __all__ = ["CANARIES", "Canary"]

@@ -87,7 +87,7 @@ class _InjectedAtStart(Rules):
         self._inject(process)
 
 
-REGISTERED: dict[str, Canary] = {}
+CANARIES: dict[str, Canary] = {}
 
 
 def canary(name: str, what: str, **settings: Any) -> Callable[[Bug], Bug]:
@@ -98,7 +98,7 @@ def canary(name: str, what: str, **settings: Any) -> Callable[[Bug], Bug]:
 
     def register(bug: Bug) -> Bug:
         rules = bug if isinstance(bug, type) else partial(_InjectedAtStart, bug)
-        REGISTERED[name] = Canary(name=name, what=what, rules=rules, **settings)
+        CANARIES[name] = Canary(name=name, what=what, rules=rules, **settings)
         return bug
 
     return register
