@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
+from zenmesh.client.paging import read_pages
 from zenmesh.client.session import Session, without_none
 from zenmesh.codes import Code
 from zenmesh.errors import UsageError
@@ -58,13 +59,8 @@ def matching(session: Session, fields: Mapping[str, object]) -> Iterator[TaskInf
 
 
 def _read_pages(session: Session, fields: Mapping[str, object]) -> Iterator[TaskInfo]:
-    request = {**fields, "limit": _PAGE, "results": False}
-    while True:
-        page = session.retry("task/list", request)
-        yield from reversed(page["tasks"])
-        if page["next"] is None:
-            return
-        request["before"] = page["next"]
+    for page in read_pages(session, "task/list", {**fields, "limit": _PAGE, "results": False}, "tasks", "before"):
+        yield from reversed(page)
 
 
 def unresolved_ids(session: Session, fields: Mapping[str, object]) -> list[str]:

@@ -12,6 +12,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from zenmesh.client.paging import read_rows
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.submission import apply_id_of, directory_of, origin_of
 from zenmesh.client.target import StrPath
@@ -31,12 +32,7 @@ Info = TypeVar("Info", bound="ConversationInfo")
 def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iterator[ConversationInfo]:
     """Yield the conversations as reported by the node, newest first."""
     fields = without_none(origin=None if directory is None else origin_of(directory), limit=page)
-    while True:
-        found = session.retry("conversation/list", fields)
-        yield from found["conversations"]
-        if found["next"] is None:
-            return
-        fields["before"] = found["next"]
+    return read_rows(session, "conversation/list", fields, "conversations", "before")
 
 
 def last_in(session: Session, directory: StrPath | None) -> ConversationInfo:

@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
+from zenmesh.client.paging import read_rows
 from zenmesh.client.session import Session, without_none
 from zenmesh.common.waiting import Deadline
 
@@ -22,17 +23,8 @@ def open_questions(
 ) -> Iterator[OpenQuestion]:
     """Return the open questions of all tasks, or of one task and its subtasks, oldest first."""
     fields = without_none(task=task, shared=shared, limit=_PAGE, for_callers=for_callers or None)
-    lists = (_read_pages(session, {**scope}) for scope in session.scopes(fields))
+    lists = (read_rows(session, "question/list", scope, "questions") for scope in session.scopes(fields))
     return heapq.merge(*lists, key=lambda question: question["asked_ms"])
-
-
-def _read_pages(session: Session, fields: dict[str, object]) -> Iterator[OpenQuestion]:
-    while True:
-        page = session.retry("question/list", fields)
-        yield from page["questions"]
-        if page["next"] is None:
-            return
-        fields["after"] = page["next"]
 
 
 def first_question(events: Sequence[TaskEvent], tree: TaskTree) -> str | None:

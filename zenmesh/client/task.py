@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
 from zenmesh.client.cancelling import CONFIRM_S, await_confirmation, too_late
 from zenmesh.client.finding import read_input, retry
+from zenmesh.client.paging import read_rows
 from zenmesh.client.questions import NO_VALUE, first_question, open_questions
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
-from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result, value_fields
 from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, prefixed
@@ -331,7 +331,7 @@ class Task:
 
     def messages(self) -> list[TaskMessage]:
         """Return the messages that were sent to this task, oldest first, and whether it has received each."""
-        return list(list_messages(self._session, self.id))
+        return list(read_rows(self._session, "task/messages", {"task": self.id, "limit": 1000}, "messages"))
 
     def tree(self) -> TaskTree:
         """Return the task's attempts, steps, questions and subtasks, with their times, lenders, releases and costs.
@@ -368,6 +368,10 @@ class Task:
         row = self._session.retry(operation, {"task": self.id, **fields})
         if row["state"] in ENDED:  # the response omits the result of a finished task
             row = self._session.retry("task/show", {"task": row["id"]})
+        return self._turn_of(row)
+
+    def _turn_of(self, row: dict[str, Any]) -> Task:
+        """Return the handle of the turn that `row` describes, and report its new warnings."""
         turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
         turn._update(row)
         return turn
@@ -461,10 +465,7 @@ class Task:
         """
         deadline = Deadline(timeout, f"the change from task {self.id[:8]} was not reviewed")
         answers = self._session.poll("task/review", lambda: {"task": self.id, "follow": follow}, deadline)
-        row = next(answer["task"] for answer in answers if not answer["open"])
-        turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
-        turn._update(row)
-        return turn
+        return self._turn_of(next(answer["task"] for answer in answers if not answer["open"]))
 
     def output(self, timeout: float | None = None) -> bytes:
         """Wait for the task to finish, and return the exact bytes that the program printed, even if it failed.

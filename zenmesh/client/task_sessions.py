@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from zenmesh.client.paging import read_rows
 from zenmesh.client.session import Session, without_none
 
 if TYPE_CHECKING:
@@ -30,14 +31,6 @@ def read_session(connection: Session, **fields: object) -> SessionSnapshot:
 
 
 def list_sessions(connection: Session, **fields: object) -> Iterator[SessionInfo]:
-    lists = (_read_pages(connection, {**scope}) for scope in connection.scopes(without_none(**fields, limit=_PAGE)))
+    scopes = connection.scopes(without_none(**fields, limit=_PAGE))
+    lists = (read_rows(connection, "session/list", scope, "sessions") for scope in scopes)
     return heapq.merge(*lists, key=lambda row: (row["type"], row["name"]))
-
-
-def _read_pages(connection: Session, request: dict[str, object]) -> Iterator[SessionInfo]:
-    while True:
-        page = connection.retry("session/list", request)
-        yield from page["sessions"]
-        if page["next"] is None:
-            return
-        request["after"] = page["next"]

@@ -45,6 +45,6 @@ def unsupported_node(version: str) -> UsageError:
     return UsageError(Coded(Code.NODE_TOO_OLD, message))
 
 
-def node_too_old(what: str = "this") -> UsageError:
+def node_too_old() -> UsageError:
     """Return the error for a feature that this client supports but its node does not."""
-    return UsageError(Coded(Code.NODE_TOO_OLD, f"your node is too old for {what}: restart it with zenmesh {VERSION}"))
+    return UsageError(Coded(Code.NODE_TOO_OLD, f"your node is too old for this: restart it with zenmesh {VERSION}"))
