@@ -6,16 +6,14 @@ import asyncio
 import tempfile
 from pathlib import Path
 
-from zenmesh.agent import Agent, agent
 from zenmesh.agent.common.waiting import running_trio
 from zenmesh.agent.dry_run.run import TaskReplay, dry_run
 from zenmesh.client.stored_steps import read_stored_task, unpack_files
 from zenmesh.client.task import Task
 from zenmesh.errors import UsageError
-from zenmesh.function_agent import load
 from zenmesh.testing.process_state import as_on_a_node
 from zenmesh.testing.reused_loop import reused_loop
-from zenmesh.testing.workers import Worker
+from zenmesh.testing.workers import Worker, as_agent
 
 
 def replay_task(worker: Worker, task: Task, *, retry: bool = False, hosted: bool = False) -> TaskReplay:
@@ -35,12 +33,7 @@ def replay_task(worker: Worker, task: Task, *, retry: bool = False, hosted: bool
         raise UsageError(f"expected a task of a synchronous client, such as `client.task(ID)`, got {task!r}")
     if running_trio() or asyncio._get_running_loop():
         raise UsageError("an event loop is already running: call replay_task in a thread")
-    if isinstance(worker, str) and ":" in worker:
-        worker = load(worker)
-    elif callable(worker):
-        worker = agent()(worker)
-    elif not isinstance(worker, Agent):
-        raise UsageError(f'expected a function, an Agent or "module:function", got {worker!r}')
+    worker = as_agent(worker)
     with tempfile.TemporaryDirectory(prefix="zenmesh-replay-") as directory:
         stored = unpack_files(read_stored_task(task._session, task.id), task._session, Path(directory, "task"))
         with as_on_a_node(None), reused_loop() as loop:

@@ -10,7 +10,7 @@ import threading
 import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import fields, replace
 from pathlib import PurePosixPath
 from typing import Any, TypeVar
 
@@ -106,11 +106,7 @@ def run_worker(
         revision: The value of `task.revision`, to test the code for older tasks. By default, that of the worker.
     """
     __tracebackhide__ = True
-    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = replace(_in_session(submission, session, session_state, superseded), revision=revision)
-    return Execution(
-        replace(submission, user=user, messages=messages or {}, retries=retries, hosted=hosted)
-    ).execute()
+    return Execution(_submission(locals())).execute()
 
 
 def run_with_crashes(
@@ -161,16 +157,9 @@ def run_with_crashes(
             run without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
-    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = replace(_in_session(submission, session, session_state, superseded), revision=revision)
+    submission = _submission(locals())
     test = _CrashTest(reset, check)
-    seeds = (None, *range(orders))
-    references = [
-        test.run_reference(
-            replace(submission, user=user, messages=messages or {}, retries=retries, order=seed, hosted=hosted)
-        )
-        for seed in seeds
-    ]
+    references = [test.run_reference(replace(submission, order=seed)) for seed in (None, *range(orders))]
     has_one_outcome = all(_outcome(one.run) == _outcome(references[0].run) for one in references)
     for reference in references:
         test.run_crashes(reference, submission.allow, reference.run if has_one_outcome else None)
@@ -284,48 +273,30 @@ async def _run_in_thread(work: Callable[[], _T]) -> _T:
                 await anyio.to_thread.run_sync(finished.wait, _STOP_S)
 
 
-def _submission(
-    worker: Worker,
-    input: object,
-    saved: object,
-    files: Mapping[str, str | bytes] | None,
-    after: Sequence[Mapping[str, Any]],
-    key: str,
-    allow: Allowed,
-    max_steps: int,
-    caller: str,
-    agents: Mapping[str, Callable[[Any], object]] | None,
-    answers: Answers,
-) -> Submission:
+def as_agent(worker: Worker) -> Agent:
+    """Return the agent for a test's `worker` argument. Raises UsageError."""
     if isinstance(worker, str) and ":" in worker:
-        worker = load(worker)
-    elif callable(worker):
-        worker = agent()(worker)
-    elif not isinstance(worker, Agent):
+        return load(worker)
+    if callable(worker):
+        return agent()(worker)
+    if not isinstance(worker, Agent):
         raise UsageError(f'expected a function, an Agent or "module:function", got {worker!r}')
-    for name in files or ():
+    return worker
+
+
+def _submission(arguments: Mapping[str, Any]) -> Submission:
+    """Validate the arguments of `run_worker` or `run_with_crashes`, which are named like a submission's fields."""
+    worker = as_agent(arguments["worker"])
+    given = {one.name: arguments[one.name] for one in fields(Submission) if one.name in arguments}
+    given |= {name: given[name] or {} for name in ("files", "agents", "messages")}
+    submission = Submission(agent=worker, **given)
+    for name in submission.files:
         if (path := PurePosixPath(name)).is_absolute() or ".." in path.parts or not path.parts:
             raise UsageError(f"files: {name!r} must be a relative path inside the task's directory")
-    check_fakes(agents or {})
-    return Submission(
-        agent=worker,
-        input=input,
-        saved=saved,
-        files=files or {},
-        after=after,
-        key=key,
-        allow=allow,
-        max_steps=max_steps,
-        caller=caller,
-        agents=agents or {},
-        answers=answers,
-    )
-
-
-def _in_session(submission: Submission, name: str | None, state: object, superseded: Sequence[object]) -> Submission:
-    if name is None and (state is not None or superseded):
+    check_fakes(submission.agents)
+    if submission.session is None and (submission.session_state is not None or submission.superseded):
         raise UsageError("session_state and superseded require a session: pass its name as `session`")
-    return replace(submission, session=name, session_state=state, superseded=superseded)
+    return submission
 
 
 def _outcome(run: WorkerRun) -> object:
