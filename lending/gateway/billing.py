@@ -13,12 +13,13 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from lending.gateway.meter import MEDIA, TOKENS_PER_SECOND, Meter
+from lending.gateway.meter import MEDIA, Meter
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
 from lending.gateway.reservations import IMAGE_TOKENS, UNSEEN_AUDIO_S, Size
 from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
+TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
 _AUDIO_COUNTS = ("input_audio_tokens", "input_video_tokens", "audio_seconds")
 
 
@@ -57,18 +58,13 @@ class Billing:
         )
         return max(written, *costs, key=lambda usage: usage.micro_usd)
 
-    def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
-        """Return the token usage and cost of a request that the model server accepted.
-
-        Set `cut` if the response was interrupted. The output that was generated but not received is then estimated.
-        """
-        return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
-
     def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:
         """Return a request's usage as (model, usage) pairs.
 
         The requested model comes first. It is followed by any other models that the server consulted for this
         response, which the API reports as advisors.
+
+        Set `cut` if the response was interrupted. The output that was generated but not received is then estimated.
         """
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))

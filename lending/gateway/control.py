@@ -104,15 +104,14 @@ async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
 
 @dataclass(slots=True)
 class _Run:
-    on_usage: Callable[[int, int], object] | None
-    on_spent: Callable[[RunUsage], object] | None
+    on_spent: Callable[[RunUsage], object]
     on_trouble: Callable[[UpstreamError], object]
     on_refused: Callable[[str], object]
     on_wait: Callable[[Wait], object]
     on_refused_package: Callable[[str], object]
     opened: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
-    error: str = ""
+    error: str = "the lender's model gateway is not responding"  # until it has opened the run
     trouble: UpstreamError | None = None
     unrecovered: UpstreamError | None = None  # unlike `trouble`, it may still pass
     has_reached_hosts: bool = False
@@ -194,10 +193,9 @@ class Gateway:
         *,
         max_tokens: int | None = None,
         spent: Usage = NO_USAGE,
-        on_usage: Callable[[int, int], object] | None = None,
         on_trouble: Callable[[UpstreamError], object],
         on_refused: Callable[[str], object] = lambda host: None,
-        on_spent: Callable[[RunUsage], object] | None = None,
+        on_spent: Callable[[RunUsage], object] = lambda usage: None,
         max_micro_usd: int | None = None,
         quota: Quota | None = None,
         on_wait: Callable[[Wait], object] = lambda _: None,
@@ -210,8 +208,8 @@ class Gateway:
     ) -> None:
         """Create a gateway socket for `run` in `directory`.
 
-        After each request, `on_spent` receives the run's total usage, and `on_usage` receives the run's input and
-        output token counts. `on_trouble` is called when the run cannot continue.
+        After each request, `on_spent` receives the run's total usage. `on_trouble` is called when the run cannot
+        continue.
 
         `model` is the model that the borrower selected, and overrides the pool's default. If `pool` is given, the run
         uses the permissions of that pool rather than those of the gateway's own pool. If the API key is stored in a
@@ -236,15 +234,7 @@ class Gateway:
             slots=self._pool.concurrency if tag or starts_process else 1,
             starts_process=starts_process,
         )
-        state = self._runs[run] = _Run(
-            on_usage,
-            on_spent,
-            on_trouble,
-            on_refused,
-            on_wait,
-            on_refused_package,
-            error="the lender's model gateway is not responding",
-        )
+        state = self._runs[run] = _Run(on_spent, on_trouble, on_refused, on_wait, on_refused_package)
         self._orders.send_nowait(order)
         self._need_changed.set()
         try:
@@ -395,10 +385,7 @@ class Gateway:
                 run.opened.set()
             case Spent():
                 run.has_reached_hosts = bool(report.hosts)
-                if run.on_spent:
-                    run.on_spent(RunUsage(**msgspec.structs.asdict(report)))
-                if run.on_usage:
-                    run.on_usage(report.input_tokens, report.output_tokens)
+                run.on_spent(RunUsage(**msgspec.structs.asdict(report)))
             case Waiting():
                 run.unrecovered = report.trouble
                 run.on_wait(report.wait)

@@ -91,8 +91,8 @@ class Proxy:
     def __init__(
         self,
         allowed: Iterable[str],
-        on_refused: Callable[[str], None],
-        on_reached: Callable[[str], None] | None = None,
+        on_refused: Callable[[str], None] = lambda host: None,
+        on_reached: Callable[[str], None] = lambda host: None,
         on_failed: Callable[[UpstreamError], None] = lambda failure: None,
     ) -> None:
         self._on_failed = on_failed
@@ -242,8 +242,7 @@ class Proxy:
             await forwarded.send(connection.stream, far, proxy, origin=origin)
 
     def _reached(self, host: str, port: int) -> None:
-        if self._on_reached is not None:
-            self._on_reached(joined(host, port))
+        self._on_reached(joined(host, port))
 
     def allows(self, host: str, port: int) -> bool:
         return host in names_for(port, self._allowed)
@@ -327,11 +326,3 @@ def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
 def path_of(target: SplitResult) -> str:
     """Return a URL's path and query."""
     return (target.path or "/") + (f"?{target.query}" if target.query else "")
-
-
-async def serve_host(request: h11.Request, connection: Connection, allowed: Iterable[str]) -> None:
-    """Serve a single proxy request outside any run, for example for a connectivity test. Raises Refused.
-
-    Hosts that are not in `allowed` are refused, but the refusal is not reported to the node.
-    """
-    await Proxy(allowed, lambda host: None).serve(request, connection)

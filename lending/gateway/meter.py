@@ -26,7 +26,6 @@ from lending.gateway.tiers import tier_in
 from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
 BYTES_PER_TOKEN = 3  # code and English average 3 to 4 bytes per token, so estimates err on the high side
-TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
 MEDIA = ("audio", "video", "image")  # their tokens cost up to 60 times as much as text
 USUAL_IMAGE = 1600  # tokens
 
@@ -138,15 +137,6 @@ class Meter:
         )
         from_cache = min(from_cache, read)
         return Usage(read, max(written, least_output), from_cache, min(to_cache, read - from_cache))
-
-    def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
-        """Return the input and output token counts.
-
-        If the response was interrupted after `cut_after_s` seconds, assume that the model generated at least
-        `TOKENS_PER_SECOND` output tokens per second during that time.
-        """
-        usage = self.usage(int(cut_after_s) * TOKENS_PER_SECOND)
-        return usage.input_tokens, usage.output_tokens
 
     def _sum(self, spellings: tuple[tuple[str, ...], ...]) -> int:
         return min(MAX_TOKENS, max(sum(self._counts.get(name, 0) for name in names) for names in spellings))

@@ -22,7 +22,7 @@ from lending.gateway.client import tls_context
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import is_of_proxy
 from lending.gateway.forwarding import Forwarded
-from lending.gateway.hosts import Proxy, serve_host
+from lending.gateway.hosts import Proxy
 from lending.gateway.own_settings import has_proxy
 
 TRY_S = 15.0
@@ -95,7 +95,7 @@ def _hosts_to_try(targets: Targets) -> list[str]:
 
 async def _try_directly(entry: str, targets: Targets) -> str:
     place = urlsplit(f"//{entry}")
-    async with await Proxy(targets.hosts, lambda host: None).connect_directly(place.hostname or "", place.port or 0):
+    async with await Proxy(targets.hosts).connect_directly(place.hostname or "", place.port or 0):
         return ""
 
 
@@ -113,7 +113,7 @@ async def _try_host(entry: str, targets: Targets) -> str:
     place = urlsplit(f"//{entry}")
     host = place.hostname or ""
     try:
-        return await _try_tls(Proxy(targets.hosts, lambda host: None), host, place.port or 443)
+        return await _try_tls(Proxy(targets.hosts), host, place.port or 443)
     except Refused as refused:
         return "" if await _answers_without_tls(targets.hosts, joined(host, place.port or 80)) else str(refused)
 
@@ -138,7 +138,7 @@ async def _answers_without_tls(allowed: tuple[str, ...], address: str) -> bool:
     await agent.send_all(h11.Connection(h11.CLIENT).send(request))
     connection = Connection(gateway)
     with suppress(Refused):
-        await serve_host(await connection.request(), connection, allowed)
+        await Proxy(allowed).serve(await connection.request(), connection)
         status = (await agent.receive_some()).partition(b" ")[2][:3]
         # These statuses are how a proxy rejects a request.
         return status.isdigit() and status != b"403" and not status.startswith(b"5")

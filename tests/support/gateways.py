@@ -32,19 +32,12 @@ class Run:
         self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)
         self.close = lambda **options: portal.call(partial(gateway.close, name, **options))
         self.limit = partial(portal.call, gateway.limit, name)
-        options |= {
-            "on_usage": self._on_usage,
-            "on_spent": self._on_spent,
-            "on_trouble": self.ended_by.append,
-        }
+        options |= {"on_spent": self._on_spent, "on_trouble": self.ended_by.append}
         portal.call(partial(gateway.open, name, directory, **options))
 
     def _on_spent(self, report: RunUsage) -> None:
-        self.spent = report
+        self.spent, self.usage = report, (report.input_tokens, report.output_tokens)
         self.untagged_tokens += sum(usage.total for _, usage in report.untagged)
-
-    def _on_usage(self, input_tokens: int, output_tokens: int) -> None:
-        self.usage = input_tokens, output_tokens
 
 
 @contextmanager

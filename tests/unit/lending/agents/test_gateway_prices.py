@@ -49,7 +49,8 @@ def cost_of(model, usage, *, url="http://127.0.0.1", cut_after_s=0, pace=None, *
     meter.feed(json.dumps(usage).encode())
     meter.finish()
     billing = Billing(Prices(url, ["mine=3,7,0.5,4"]), pace or OutputRate())
-    return billing.cost(upstream, meter, cut_after_s or 10, cut=bool(cut_after_s))
+    parts = billing.by_model(upstream, meter, cut_after_s or 10, cut=bool(cut_after_s))
+    return sum((part for _, part in parts), NO_USAGE)
 
 
 ANTHROPIC = {

@@ -267,6 +267,11 @@ VALUES = st.recursive(
 )
 
 
+def tokens_of(meter, least_output=0):
+    usage = meter.usage(least_output)
+    return usage.input_tokens, usage.output_tokens
+
+
 @pytest.mark.long
 @given(st.dictionaries(WORDS, VALUES, max_size=4))
 def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
@@ -275,7 +280,7 @@ def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
     meter = Meter(10)
     meter.feed(encoded := json.dumps(body).encode())
     meter.finish()
-    assert min(meter.tokens()) >= 0
+    assert min(tokens_of(meter)) >= 0
     assert upstream_error_of(500, error_in(encoded), {}) is not None
 
 
@@ -292,15 +297,15 @@ def test_a_stream_passes_unchanged_however_it_is_split(size, end):
     meter = Meter(1000)
     meter.streamed = True
     passed = b"".join(meter.feed(stream[at : at + size]) for at in range(0, len(stream), size)) + meter.finish()
-    assert (passed, meter.tokens()) == (stream, (95, 37))
+    assert (passed, tokens_of(meter)) == (stream, (95, 37))
 
 
 def test_an_answer_without_usage_is_estimated():
     meter = Meter(300)
     meter.feed(json.dumps({"choices": [{"message": {"content": "x" * 30}}]}).encode())
     meter.finish()
-    assert meter.tokens() == (100, 10)
-    assert meter.tokens(cut_after_s=30.5) == (100, 3000)
+    assert tokens_of(meter) == (100, 10)
+    assert tokens_of(meter, least_output=3000) == (100, 3000)
 
 
 def test_text_that_a_stream_repeats_is_estimated_once():
@@ -308,4 +313,4 @@ def test_text_that_a_stream_repeats_is_estimated_once():
     meter.streamed = True
     for kind in ("output_text.delta", "output_text.done", "content_part.done", "output_item.done"):
         meter.feed(b"data: %s\n\n" % json.dumps({"type": f"response.{kind}", "text": "x" * 30}).encode())
-    assert meter.tokens() == (100, 10)
+    assert tokens_of(meter) == (100, 10)
