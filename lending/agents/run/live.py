@@ -70,7 +70,7 @@ class LiveOutput:
         else:
             self._add(*encode(event))
         if not self._batching:
-            self._send()
+            self.send_now()
 
     @contextmanager
     def waiting(self, what: Awaited, text: str = "") -> Iterator[None]:
@@ -116,7 +116,7 @@ class LiveOutput:
             while True:
                 await self._more.wait()
                 is_small = len(self._lines) + self._chars <= SMALL_BATCH_CHARS
-                self._send()
+                self.send_now()
                 await trio.sleep(SMALL_BATCH_S if is_small else BATCH_S)
         finally:
             self._batching = False
@@ -125,11 +125,7 @@ class LiveOutput:
         """Report all buffered output, including unfinished lines."""
         for kind in list(self._begun):
             self.write(kind, b"\n")
-        self._send()
-
-    def send_now(self) -> None:
-        """Report the buffered lines and stream values without waiting for the next batch."""
-        self._send()
+        self.send_now()
 
     def _is_full(self, batches: int = 1) -> bool:
         return len(self._lines) >= batches * BATCH_LINES or self._chars >= batches * BATCH_CHARS
@@ -150,7 +146,8 @@ class LiveOutput:
         else:
             self._set_pending()
 
-    def _send(self) -> None:
+    def send_now(self) -> None:
+        """Report the buffered lines and stream values without waiting for the next batch."""
         if self._left_out:
             self._lines.append(
                 ("stderr", f"[zenmesh] {self._left_out} lines were dropped because the output was too fast")

@@ -6,8 +6,8 @@ hosts. The command starts in the task's directory.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 
 import trio
 
@@ -20,33 +20,27 @@ from lending.workspaces.workspace import Workspace
 Show = Callable[[bytes], object]  # receives standard output and standard error, in pieces
 
 
-async def run_step(context: AgentContext, command: Sequence[str], show: Show, **variables: str) -> Ended:
+async def run_step(context: AgentContext, command: Sequence[str], show: Show) -> Ended:
     """Run a command in the sandbox, and return how it ended. Cancelling kills it. Raises OSError.
 
     The command uses the lender's system rather than the project's image, because an image may lack git.
     """
-    async with _started(context, context.shared.setup, command, context.workspace, variables) as process:
+    async with started(context, command, context.workspace, context.shared.setup) as process:
         return await follow(process, show)
 
 
-def started(
-    context: AgentContext, command: Sequence[str], space: Workspace | None = None, **variables: str
-) -> AbstractAsyncContextManager[Process]:
-    """Return a context manager that runs `command` in the sandbox, with no input. Raises OSError.
-
-    The command uses the workspace `space` if it is given, and the agent's own directories otherwise. All of the
-    command's processes are killed when the block exits.
-    """
-    return _started(context, context.setup, command, space or context.workspace, variables)
-
-
 @asynccontextmanager
-async def _started(
-    context: AgentContext, setup: Setup, command: Sequence[str], space: Workspace, variables: Mapping[str, str]
+async def started(
+    context: AgentContext, command: Sequence[str], space: Workspace, setup: Setup | None = None
 ) -> AsyncIterator[Process]:
+    """Run `command` in the sandbox, in the workspace `space` and with no input. Raises OSError.
+
+    `setup` defaults to the agent's. All of the command's processes are killed when the block exits.
+    """
+    setup = setup or context.setup
     in_task = ("sh", "-c", 'cd "$0" && exec "$@" 2>&1', str(context.view.task), *command)
     bridged = setup.launch(mode=Mode.ONCE, command=in_task).command
-    process = await context.host.launcher.start(setup.program(space, {**variables, **context.trust}, bridged))
+    process = await context.host.launcher.start(setup.program(space, context.trust, bridged))
     try:
         process.close_input()
         await process.pump()

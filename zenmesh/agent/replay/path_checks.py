@@ -29,6 +29,7 @@ class PathChecks:
         self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
         self.asked: set[str] = set()
         self.last = ""  # the step whose outcome the function has received last
+        self.saved = ""  # see `Entry.saved`
         self.has_other_state = False  # see `Places`
         self.variables = Variables()
         self._store = store
@@ -37,8 +38,7 @@ class PathChecks:
         self._unasked_earlier: set[str] = set()  # the same for those of failed tries
         self._calls: dict[Scope, dict[str, dict[str, None]]] = {}  # the same for calls, by scope and group
         self._has_state = False
-        self._saved = ""  # see `Entry.saved`
-        self._resumed_from = ""  # its first value in this attempt
+        self._resumed_from = ""  # the first value of `saved` in this attempt
         self._extended: set[str] = set()  # the groups in which the function has made a new call
         self._received: set[str] = set()
         self._cancelled: set[str] = set()
@@ -48,10 +48,6 @@ class PathChecks:
     @property
     def _history(self) -> History:
         return self._store.history
-
-    @property
-    def saved(self) -> str:
-        return self._saved
 
     @property
     def expects_actions(self) -> bool:
@@ -66,7 +62,7 @@ class PathChecks:
         self._unasked = {name for name, key in self._history.started.items() if not (is_cleanup and key[1:])}
         self._has_state = has_state
         if has_state:
-            self._expect_after_save(self._saved)
+            self._expect_after_save(self.saved)
         else:
             self._unasked_earlier = set(self._history.completed_earlier)
             self._expect_calls(self._history.calls.values())
@@ -88,9 +84,9 @@ class PathChecks:
 
     def note_saved(self, digest: str) -> None:
         """Record that the function has read or saved the value with this hash."""
-        if digest != self._saved and self._has_state:
+        if digest != self.saved and self._has_state:
             self._expect_after_save(digest)
-        self._saved = digest
+        self.saved = digest
         self._resumed_from = self._resumed_from or digest
 
     def note_asked(self, key: Key, group: str) -> None:
@@ -191,15 +187,15 @@ class PathChecks:
             self._report_call(group, replaced)
         if not self._warnings.has_stopped:
             self._extended.add(group)
-            after, saved = self.last, self._saved
+            after, saved = self.last, self.saved
             entry = Entry(events.CALLED, key, handling, group=group, arguments=arguments, after=after, saved=saved)
             entry.place = place
             self._store.note(entry)
 
     def check_number(self, name: str) -> None:
         """Report an unnamed call that has the number of one before the save, since numbering has started again."""
-        is_resuming = self._has_state and self._saved and self._saved == self._resumed_from
-        if is_resuming and (call := self._history.calls.get(name)) is not None and call.saved != self._saved:
+        is_resuming = self._has_state and self.saved and self.saved == self._resumed_from
+        if is_resuming and (call := self._history.calls.get(name)) is not None and call.saved != self.saved:
             text = (
                 f"a {call.group} has received the result of an identical one from before the last `task.save`. Pass"
                 " `name=`, with a different name for each call that must run"
