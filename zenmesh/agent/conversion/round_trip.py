@@ -48,6 +48,8 @@ _SECRET = (
 )
 _CHANGED = "the value would change in its conversion to JSON and back: check its aliases, validators and serializers"
 
+_to_text = json.JSONEncoder(allow_nan=False, ensure_ascii=False).encode
+
 
 class Use(Enum):
     """Why a value is converted. This decides which conversions are expected, and therefore not refused."""
@@ -82,14 +84,21 @@ def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
         TypeError: The value has no JSON form, or `annotation` is not supported.
         ValueError: The value contains itself.
     """
-    if is_any(annotation) and (data := copy_if_plain(value)) is not ABSENT:
-        return Encoded(data)
+    return encode_with_text(value, use, annotation)[0]
+
+
+def encode_with_text(value: object, use: Use, annotation: Any = Any) -> tuple[Encoded, str]:
+    """Like `encode`, but also return the data's JSON text, so that a large value is serialized only once."""
+    if is_any(annotation) and type(value) in _JSON_SCALARS:
+        return Encoded(value), _to_text(value)
+    if is_any(annotation) and (plain := _convert_if_plain(value)):
+        return Encoded(plain[0]), plain[1]
     validated, text = typed_json.serialize(value, annotation)
     value = _keep_containers(value, validated, ()) if use is Use.STEP else validated
     hint = _Comparison(use).compare_whole(value, data := json.loads(text), annotation)
-    json.dumps(data, allow_nan=False)  # a serializer may have produced what the comparison has not seen
+    text = _to_text(data)  # a serializer may have produced what the comparison has not seen
     is_read_as_json = use is Use.STATE or (use is Use.STEP and is_any(annotation) and annotation is not PLAIN)
-    return Encoded(data, "" if is_read_as_json else hints.pack(hint, data))
+    return Encoded(data, "" if is_read_as_json else hints.pack(hint, data)), text
 
 
 def _keep_containers(original: Any, validated: Any, path: Path) -> Any:
@@ -164,11 +173,16 @@ def copy_if_plain(value: object) -> Any:
     """Return a copy of a value that consists only of JSON data, or else `ABSENT`. All the work is done in C."""
     if type(value) in _JSON_SCALARS:
         return value
+    return plain[0] if (plain := _convert_if_plain(value)) else ABSENT
+
+
+def _convert_if_plain(value: object) -> tuple[Any, str] | None:
     with suppress(TypeError, ValueError):
         marshal.dumps(value)  # type: ignore[arg-type]  # raises for subclasses, such as a `StrEnum`
-        if (copy := json.loads(json.dumps(value, allow_nan=False))) == value:  # no tuples, and only string keys
-            return copy
-    return ABSENT
+        copy = json.loads((text := _to_text(value)).encode(errors="backslashreplace"))
+        if copy == value:  # no tuples, only string keys, and no surrogates that form a pair
+            return copy, text
+    return None
 
 
 def find_certain_change(annotation: Any, path: tuple[str, ...] = ()) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import io
 import json
 import os
@@ -26,7 +27,11 @@ def encode_message(op: str, members: dict[str, object]) -> bytes:
     """Encode a message for the node as JSON.
 
     Invalid Unicode characters are replaced, except in a "result" message, where they raise an error.
+    `value_json` is the JSON of `value`, if the caller already has it.
     """
+    if isinstance(value := members.get("value_json"), bytes):
+        others = {name: member for name, member in members.items() if name not in ("value", "value_json")}
+        return b'%b, "value": %b}' % (encode_message(op, others)[:-1], value)
     return _encode({"op": op, **members}).encode(errors="strict" if op == "result" else "replace")
 
 
@@ -34,8 +39,9 @@ class _CooperativeInput(io.FileIO):
     """Waits for data in `select`. If gevent has turned threads into greenlets, a blocking read stops them all."""
 
     def readinto(self, buffer: Any) -> int | None:
-        with suppress(ValueError):  # the descriptor is too high for `select`
-            select.select([self.fileno()], [], [])
+        if not inspect.isbuiltin(select.select):  # it has been patched
+            with suppress(ValueError):  # the descriptor is too high for `select`
+                select.select([self.fileno()], [], [])
         return super().readinto(buffer)
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_RESULT, Answer, size_of
-from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.round_trip import Use, decode, encode, encode_with_text
 from zenmesh.agent.conversion.typed_json import serialize
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.values import InvalidValue
@@ -33,15 +33,6 @@ def split_value(stored: Answer) -> tuple[Any, list[object]]:
     return result, writes
 
 
-def _check_size(name: str, value: object) -> None:
-    """Raise `Failed` if JSON data is too large to be stored as a step."""
-    if (size := size_of(value)) > MAX_RESULT:
-        raise Failed(
-            f"the result of step {name!r} has {size:,} bytes as JSON, which exceeds the limit of"
-            f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"
-        )
-
-
 def load_result(name: str, data: object, hints: str, result_type: Any) -> Any:
     """Return a step's stored result as a `result_type`."""
     try:
@@ -55,14 +46,19 @@ def describe_result(
 ) -> Answer:
     """Return the fields of the `put_step` message for a function's result."""
     try:
-        encoded = encode(result, Use.STEP, result_type)
-        _check_size(name, encoded.data)
+        encoded, text = encode_with_text(result, Use.STEP, result_type)
+        value_json = text.encode()  # raises for invalid Unicode
     except (TypeError, ValueError) as error:
         kind = InvalidValue if isinstance(error, ValueError) else TypeError
         raise kind(f"cannot store the result of step {name!r}: {error}") from None
-    fields = {**encoded.fields, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+    if len(value_json) > MAX_RESULT:
+        raise Failed(
+            f"the result of step {name!r} has {len(value_json):,} bytes as JSON, which exceeds the limit of"
+            f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"
+        )
+    fields = encoded.fields | _describe_call(arguments, began)
     if not writes:
-        return fields
+        return {**fields, "value_json": value_json}
     if (size := size_of(value := [encoded.data, list(writes)])) > MAX_RESULT:
         raise Failed(
             f"the result and the writes of step {name!r} have {size:,} bytes as JSON, which exceeds the limit of"
@@ -91,7 +87,11 @@ def describe_action(
         size_of(form := _describe_json_form(result, result_type))  # raises for invalid Unicode
         candidates.insert(0, [record | form, list(writes)])
     value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
-    return {**describe_result(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}
+    return {**_describe_call(arguments, began), "value": value, "kind": INEXACT}
+
+
+def _describe_call(arguments: str, began: float) -> Answer:
+    return {"arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
 
 
 def _describe_json_form(result: object, result_type: Any) -> Answer:
