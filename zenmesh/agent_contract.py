@@ -37,6 +37,7 @@ SESSION_STATE = f"{_RESERVED}session"  # reads the session's state, or offers th
 SUPERSEDED = f"{_RESERVED}superseded"  # reads the inputs of the tasks that this task has replaced in its session
 AT_PLACE = f"{_RESERVED}place:"  # followed by a step's `place`: reads the names of the steps that have it
 MAX_AT_PLACE = 16
+NEW_KEY = f"{_RESERVED}new key"  # is found if no earlier task has had the key. A 0.11 borrower never finds it
 STEPS_FROM = f"{_RESERVED}steps:"  # followed by an index: reads a page of the steps that were stored from there on
 PAGED_KINDS = ("step", "streamed")  # the results of functions
 MESSAGE = f"{TIMER}\x1fmessage:"  # starts the name of a message. A wait for one is a timer without a timeout

@@ -13,7 +13,7 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.read_ahead import ReadAhead
 from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.errors import Failed, unstored
-from zenmesh.agent_contract import CANCELLING, HISTORY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
+from zenmesh.agent_contract import CANCELLING, HISTORY, NEW_KEY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
 
 MAX_RESULT = 8 << 20  # bytes of JSON
 MAX_SMALL = 1 << 20  # of a call's input
@@ -59,6 +59,8 @@ class StepRequests:
         self._inherited: int | None = None  # how many steps earlier attempts have stored
         self._found: set[str] = set()  # those that this attempt has read
         self._indices: dict[int, bool] = {}  # their indices, and whether each is a page of the history
+        self._actions: set[str] = set()  # the once-only steps that this attempt has asked for
+        self._has_new_key = False
         self._answered: dict[str, Answer] = {}  # the lookups that the node has answered in advance
         self._read_ahead = ReadAhead(partial(self.send, "get_step"))
         attempt.on_stop.append(self._send_queued)
@@ -111,6 +113,21 @@ class StepRequests:
         with self._attempt.changes:
             self._read_ahead.follow(answer, 0 if self._is_cancelling else self._inherited or 0)
         return answer
+
+    async def find_action(self, name: str, runner: Runner) -> Answer | None:
+        """Like `find`, for a once-only step. The first attempt with a new key needs no lookup."""
+        with self._attempt.changes:
+            is_new = name not in self._actions
+            self._actions.add(name)
+            if is_new and len(self._actions) == 2 and self.is_first_attempt:  # for a single one, this would not pay
+                self.send("get_step", NEW_KEY, self._on_key_answer)
+        if is_new and self._has_new_key and not self._is_cancelling:
+            return None
+        answer = await self.request("get_step", name, runner, once=True)
+        return answer if answer["found"] else None
+
+    def _on_key_answer(self, answer: Answer) -> None:
+        self._has_new_key = answer.get("found", False)
 
     async def peek(self, name: str, runner: Runner) -> Answer | None:
         """Like `find`, but the step does not count as read."""

@@ -85,7 +85,8 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
         def hash_data() -> str:
             return fingerprint.data + _inspect_data(context, step, fingerprint).captures
 
-        step = step._replace(name=context.number_name(step.name, runner, hash_data, is_strict=is_strict))
+        if (name := context.number_name(step.name, runner, hash_data, is_strict=is_strict)) != step.name:
+            step = step._replace(name=name)
     for value in fingerprint.opaque:
         context.hooks.note_opaque_argument(step.name, value)
     data, delay_s = _inspect_data(context, step, fingerprint), 0.0
@@ -175,24 +176,28 @@ class _Use:
         """Return the step as the borrower has it, or raise its exception."""
         context, name = self._context, self._step.name
         context.attempt.check_running()
-        with (
-            self._refusing_state_changes(),
-            context.names.claim(name),
-            context.suspension.working(name),
-            self._shield,
-            self._recorded(),
-            self._data.checking(),
-        ):
-            try:
-                return await context.replay.run(name, self._runner, self._work)
-            except Interrupted:
-                if self._sent is None or not context.attempt.is_cancelled:
-                    raise
-                # The function receives the result of an action that outlasted the task's cancellation, so that it can
-                # still register a handler that undoes it. It is interrupted again at its next step or `await`.
-                context.attempt.postpone_cancellation()
-                context.has_unordered_result = True
-                return self._sent[1]
+        try:
+            with (
+                context.names.claim(name),
+                context.suspension.working(name),
+                self._shield,
+                self._recorded(),
+                self._data.checking(),
+            ):
+                try:
+                    return await context.replay.run(name, self._runner, self._work)
+                except Interrupted:
+                    if self._sent is None or not context.attempt.is_cancelled:
+                        raise
+                    # The function receives the result of an action that outlasted the task's cancellation, so it can
+                    # still register a handler that undoes it. It is interrupted again at its next step or `await`.
+                    context.attempt.postpone_cancellation()
+                    context.has_unordered_result = True
+                    return self._sent[1]
+        finally:
+            if self._has_changed_state:  # a once-only step has first stored its result
+                problem = f"the session's state changed during step {name!r}, which a replay would skip"
+                context.attempt.abort(Failed(f"{problem}: change it after the step has returned", retry=False))
 
     async def load(self, stored: Answer) -> Any:
         """Return the result in a stored step."""
@@ -234,16 +239,6 @@ class _Use:
             except BaseException:
                 context.failed_writes[self._step.name] = self._recording
                 raise
-
-    @contextmanager
-    def _refusing_state_changes(self) -> Iterator[None]:
-        """Fail the task if the step has changed the session's state. A once-only step first stores its result."""
-        try:
-            yield
-        finally:
-            if self._has_changed_state:
-                problem = f"the session's state changed during step {self._step.name!r}, which a replay would skip"
-                self._context.attempt.abort(Failed(f"{problem}: change it after the step has returned", retry=False))
 
     def _describe_traces(self) -> dict[str, Any]:
         traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
@@ -355,19 +350,19 @@ class _Use:
     # a once-only step
 
     async def _look_up_action(self) -> Answer | None:
-        """This lookup also confirms, before the action starts, that the borrower can store its result."""
+        """Find the action's result, or confirm that one could be stored, before the action starts."""
         step = self._step
         try:
             _bind_happened(step, self._runner)
-            answer = await self._context.requests.request("get_step", step.name, self._runner, once=True)
-            if not answer["found"] and (change := find_certain_change(step.result_type)):
+            stored = await self._context.requests.find_action(step.name, self._runner)
+            if stored is None and (change := find_certain_change(step.result_type)):
                 raise TypeError(
                     f"step {step.name!r} was not started, because its result could not be stored: {change}"
                 )
         except TypeError as error:
             unstored(error)
             raise
-        return answer if answer["found"] else None
+        return stored
 
     async def _act(self) -> Answer:
         context, step, runner = self._context, self._step, self._runner

@@ -51,6 +51,7 @@ from zenmesh.agent_contract import (
     HAS_HANDLERS,
     HISTORY,
     MESSAGE,
+    NEW_KEY,
     SESSION_STATE,
     STEPS_FROM,
     SUPERSEDED,
@@ -60,6 +61,7 @@ from zenmesh.agent_contract import (
 )
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
+_QUERIES = (AT_PLACE, STEPS_FROM, NEW_KEY)  # names whose lookups are computed, not stored
 
 OnSubtask = Callable[[Task, StepRequest, SubtaskRequest, Instant, Outbox], StepAnswer | None]
 
@@ -216,12 +218,9 @@ class Steps(Service):
             self._store.save_stream(task)
         if request.name in (SESSION_STATE, SUPERSEDED):
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
-        if request.name.startswith(AT_PLACE):
-            names, count = self._places.find(task, request.name.removeprefix(AT_PLACE)), self._tally(task).repeatable
-            return StepAnswer(request.run, request.number, StoredStep(names, count, 0), count)
-        if request.name.startswith(STEPS_FROM):
-            page, count = self._pages.read(task, request.name.removeprefix(STEPS_FROM)), self._tally(task).repeatable
-            return StepAnswer(request.run, request.number, StoredStep(page, count, 0) if page else None, count)
+        if request.name.startswith(_QUERIES):
+            found, count = self._query(task, request.name), self._tally(task).repeatable
+            return StepAnswer(request.run, request.number, StoredStep(found, count, 0) if found else None, count)
         if request.name.startswith(WARNING) and request.result and add_reported_warning(task, request.result.value):
             self._store.save(task, now)
             self._store.commit(now, out)
@@ -255,9 +254,16 @@ class Steps(Service):
         count = CANCELLING if task.is_cancelling and request.once and request.result else self._tally(task).repeatable
         return StepAnswer(request.run, request.number, stored if is_news else None, count)
 
+    def _query(self, task: Task, name: str) -> StepResult | None:
+        if name.startswith(AT_PLACE):
+            return self._places.find(task, name.removeprefix(AT_PLACE))
+        if name.startswith(STEPS_FROM):
+            return self._pages.read(task, name.removeprefix(STEPS_FROM))
+        return None if task.reuses_key or task.is_uncertain else StepResult(b"null", kind="history")
+
     def _is_new_work(self, task: Task, request: StepRequest) -> bool:
         """Return False for the worker's bookkeeping, and for a request that only reads or repeats a stored step."""
-        if request.name.startswith((HISTORY, AT_PLACE, STEPS_FROM, SESSION_STATE, SUPERSEDED)):
+        if request.name.startswith((HISTORY, *_QUERIES, SESSION_STATE, SUPERSEDED)):
             return False
         if request.subtask is not None:
             return request.subtask.action != "cancel"

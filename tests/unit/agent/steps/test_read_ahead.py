@@ -9,7 +9,7 @@ import itertools
 import pytest
 
 from zenmesh.agent import Failed
-from zenmesh.agent_contract import STEPS_FROM, is_reserved
+from zenmesh.agent_contract import NEW_KEY, STEPS_FROM, is_reserved
 from zenmesh.testing import attempts, run_worker
 
 STEPS, PAGE = 40, 12
@@ -67,3 +67,23 @@ def test_a_step_from_a_page_is_compared_with_its_arguments(lookups) -> None:
     with pytest.raises(Failed, match="stored the step '20' with different arguments"):
         run_worker(worker, answers={"continue": "yes"})
     assert "20" not in lookups
+
+
+@pytest.mark.parametrize(("is_key_new", "expected"), [(True, [2, 1, 1]), (False, [2, 2, 2])])
+def test_once_only_steps_need_lookups_only_if_they_may_be_stored(lookups, monkeypatch, is_key_new, expected) -> None:
+    answer_step = attempts._SimulatedNode._answer_step
+
+    def answer(self, message):
+        count = self.execution.tally.repeatable
+        key_answer = {"found": is_key_new, "value": None, "index": count, "count": count}
+        return key_answer if message["name"] == NEW_KEY else answer_step(self, message)
+
+    def worker(task):
+        results = [task.step(name, str.upper, name, once=True) for name in "abc"]
+        task.ask("Continue?", name="continue")
+        return results
+
+    monkeypatch.setattr(attempts._SimulatedNode, "_answer_step", answer)
+    run = run_worker(worker, answers={"continue": "yes"})
+    assert (run.result, run.actions) == (["A", "B", "C"], ["a", "b", "c"])
+    assert [lookups.count(name) for name in "abc"] == expected

@@ -11,6 +11,7 @@ from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.scheduling.cleanups import Cleanups
+from lending.protocol.borrower.steps import step_pages
 from lending.protocol.commands.task_commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
 from lending.protocol.effects.agent_io import (
     Awaited,
@@ -38,6 +39,7 @@ from zenmesh.agent_contract import (
     CANCELLED,
     HAS_HANDLERS,
     NEEDS_CURRENT_RELEASE,
+    NEW_KEY,
     STEPS_FROM,
     TIMER,
     page_name,
@@ -86,7 +88,18 @@ def test_a_later_attempt_finds_the_steps_at_a_place() -> None:
     assert [worker.get(AT_PLACE + place) for place in ("second", "third")] == [b'["refund"]', b"[]"]
 
 
-def test_a_later_attempt_reads_small_steps_in_pages() -> None:
+def test_a_key_is_new_only_for_its_first_task() -> None:
+    worker = start()
+    assert worker.get(NEW_KEY) == b"null"
+    end(worker, error="the input is wrong", is_permanent=True)
+    worker.submit()
+    assert worker.get(NEW_KEY) is None
+
+
+@pytest.mark.parametrize("kept_bytes", [30_000, step_pages.KEPT_BYTES])
+def test_a_later_attempt_reads_small_steps_in_pages(kept_bytes, monkeypatch) -> None:
+    monkeypatch.setattr(step_pages, "KEPT_BYTES", kept_bytes)
+
     def read(start: object) -> tuple[dict, bool]:
         page = json.loads(worker.get(f"{STEPS_FROM}{start}"))
         return {name: (step["index"], step["value"]) for name, step in page["steps"].items()}, page["is_last"]
