@@ -34,7 +34,7 @@ from zenmesh.agent.steps.step_inspection import INFER
 from zenmesh.agent.steps.steps import Step, run_step
 from zenmesh.agent.steps.timers import MAX_SLEEP_S, sleep_durably
 from zenmesh.agent_contract import is_reserved
-from zenmesh.tracing.spans import span
+from zenmesh.tracing.spans import span, trace_api
 
 _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
@@ -718,6 +718,8 @@ class Task:
         _validate_timeout(step.timeout)
         if type(step.retries) is not int or step.retries < 0:
             raise ValueError(f"retries must be a non-negative integer, not {step.retries!r}")
+        if trace_api() is None:
+            return await run_step(self._context, step, runner)
         is_replayed = True
 
         async def resolve(returned: object) -> object:
@@ -727,8 +729,7 @@ class Task:
 
         with span("step", {"zenmesh.step.name": step.name}) as traced:
             result = await run_step(self._context, step, runner._replace(resolve=resolve))
-            if traced is not None:
-                traced.set_attribute("zenmesh.step.replayed", is_replayed)
+            traced.set_attribute("zenmesh.step.replayed", is_replayed)
             return result
 
 

@@ -59,9 +59,9 @@ class Attempt:
 
     def check_running(self) -> None:
         """Like `check`, but also raise in a thread or coroutine that has outlived the function."""
-        self.check_process()
-        self.check()
-        if self.has_ended:
+        if self.is_interrupted or self.has_ended or os.getpid() != self.pid:
+            self.check_process()
+            self.check()
             raise Interrupted
 
     def check_process(self) -> None:
@@ -163,5 +163,4 @@ class Attempt:
             callback()
         for signal in list(self._signals):
             signal.set()
-        with self._stopped:
-            pass
+        self._stopped.notify()

@@ -35,9 +35,8 @@ def running_trio() -> Any:
 
 def running_asyncio() -> Any:
     """Return this thread's running asyncio loop, or None."""
-    with suppress(KeyError, AttributeError, RuntimeError):
-        return sys.modules["asyncio"].get_running_loop()
-    return None
+    get_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)  # it may be half imported
+    return get_loop and get_loop()
 
 
 def is_cancellation(error: BaseException) -> bool:
@@ -114,7 +113,11 @@ def thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
     else:
         import asyncio
 
-        schedule = asyncio.get_running_loop().call_soon_threadsafe
+        loop, thread = asyncio.get_running_loop(), threading.get_ident()
+
+        def schedule(callback: Callable[[], object]) -> None:
+            is_awake = threading.get_ident() == thread and asyncio.current_task(loop)  # unlike in a signal handler
+            (loop.call_soon if is_awake else loop.call_soon_threadsafe)(callback)
 
     def call() -> None:
         with suppress(RuntimeError):  # the loop has closed
@@ -126,6 +129,10 @@ def thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
 def end_wait(event: Any) -> None:
     """The callback of this module's timers, by which a dry run tells them from the function's own."""
     event.set()
+
+
+def _new_event() -> Any:
+    return (running_trio() or sys.modules["asyncio"]).Event()
 
 
 async def _wait_for_event(event: Any, seconds: float | None) -> None:
@@ -166,6 +173,11 @@ class Changes:
             self._wakers.popitem()[0]()
         self._lock.release()
 
+    def notify(self) -> None:
+        """Wake the waiters, after a change that needed no lock."""
+        with self:
+            pass
+
     def wait(self, is_ready: Callable[[], object], timeout: float | None = None) -> None:
         """Block until the `is_ready` callback returns true or the timeout expires.
 
@@ -184,15 +196,10 @@ class Changes:
         with self._lock:
             if is_ready():
                 return
-        if trio := running_trio():
-            new_event, clock = trio.Event, trio.current_time
-        else:
-            import asyncio
-
-            new_event, clock = asyncio.Event, asyncio.get_running_loop().time
+        clock = trio.current_time if (trio := running_trio()) else running_asyncio().time
         deadline = None if seconds is None else clock() + seconds
         while True:
-            wake = thread_safe((event := new_event()).set)
+            wake = thread_safe((event := _new_event()).set)
             with self._lock:
                 if is_ready():
                     return
@@ -235,16 +242,27 @@ class Signal:
     """Wakes a single waiter, in any thread or event loop."""
 
     def __init__(self) -> None:
-        self._changes = Changes()
         self._is_set = False
+        self._wake: Callable[[], None] | None = None
 
     def set(self) -> None:
         if not self._is_set:
-            with self._changes:
-                self._is_set = True
+            self._is_set = True  # first, because the waiter sets `_wake` before it reads this
+            if (wake := self._wake) is not None:
+                wake()
 
     async def wait(self, runner: Runner, seconds: float | None = None) -> bool:
         """Wait until the signal is set, and clear it. Return False if `seconds` have passed instead."""
-        await runner.wait(self._changes, lambda: self._is_set, seconds)
+        try:
+            if runner.blocks:
+                self._wake = (changes := Changes()).notify
+                changes.wait(lambda: self._is_set, seconds)
+            elif not self._is_set:
+                event = _new_event()
+                self._wake = thread_safe(lambda: self._is_set and event.set())  # an earlier `set` may call it late
+                if not self._is_set:
+                    await _wait_for_event(event, seconds)
+        finally:
+            self._wake = None
         was_set, self._is_set = self._is_set, False
         return was_set

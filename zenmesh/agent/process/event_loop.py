@@ -98,11 +98,13 @@ async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> 
     ordered_wait.install()
     logging.getLogger("asyncio").addFilter(_is_not_interruption)
     child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
+    has_ended = asyncio.Event()  # `asyncio.wait` would cost more than the rest of a short task's scheduling
+    child.add_done_callback(lambda _: has_ended.set())
     try:
-        await asyncio.wait([child])
+        await has_ended.wait()
     finally:
         if child.cancel():  # the caller of `run_async` was cancelled
-            await asyncio.wait([child])
+            await has_ended.wait()
     if child.cancelled() and not attempt.is_interrupted:
         return partial(raise_error, Failed("the agent's function was cancelled by its own code"))
     return outcome

@@ -17,7 +17,6 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,7 +26,7 @@ from zenmesh.agent.common.waiting import Runner, Signal, settle
 from zenmesh.agent.errors import Failed, Interrupted, unstored
 from zenmesh.agent.replay.events import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
-from zenmesh.agent.replay.idle import await_idle, is_loop_idle
+from zenmesh.agent.replay.idle import IsOwn, await_idle, is_loop_idle
 
 _RACE_PATIENCE = 6  # giving up on a concurrent step stops the task, and its branch may only be sleeping
 _THREAD_S = 0.005  # how long a thread has to react to an outcome, before another thread receives the next
@@ -43,7 +42,7 @@ class Turn:
     key: Key
     runner: Runner
     cannot_wait: bool  # it blocks the event loop that would ask for the steps before it
-    is_around: Callable[[Context], bool]  # whether code with a context encloses it, instead of being another step's
+    is_around: IsOwn  # whether code with one of some contexts encloses it, instead of being another step's
     recorded: Entry | None = None  # its outcome in the history, until that is delivered
     new: Entry | None = None  # its outcome in this attempt, until that is delivered
     rank: Rank | None = None
@@ -163,8 +162,9 @@ class Turns:
                     self._saving.add(turn)
                 await self._attempt.wait(turn.signal, turn.runner)
         finally:
-            with self._attempt.changes:
-                self._saving.discard(turn)
+            if turn in self._saving:
+                with self._attempt.changes:
+                    self._saving.discard(turn)
 
     async def await_cancellation(self, turn: Turn, seconds: float) -> None:
         """Wait for the function to cancel a step again. Return if it has not done so `seconds` after its turn."""

@@ -7,6 +7,7 @@ entry. A name can be used again after a failure, so an entry identifies its step
 from __future__ import annotations
 
 from dataclasses import dataclass, field, fields
+from operator import itemgetter
 from typing import Any
 
 # The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
@@ -48,7 +49,7 @@ CALL_GROUP = "call to "  # starts the group of a subtask, as opposed to that of 
 _UNREADABLE_KEY = [["", "this task requires a lender with zenmesh 0.12 or newer"]]
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Entry:
     """One event in a task's history."""
 
@@ -115,19 +116,24 @@ class Entry:
         """Return the fields that do not have their default values."""
         if self.kind == EXCLUSIVE:
             return {"kind": EXCLUSIVE, "key": _UNREADABLE_KEY}
-        values = ((one.name, getattr(self, one.name), one.default) for one in fields(self))
-        return {name: value for name, value, default in values if value and value != default}
+        return {
+            name: value for name, default in _DEFAULTS.items() if (value := getattr(self, name)) and value != default
+        }
 
     @classmethod
     def from_json(cls, data: dict[str, Any]) -> Entry:
         """The inverse of `to_json`. It ignores fields that a later release has added."""
-        entry = cls(**{one.name: data[one.name] for one in fields(cls) if one.name in data})
+        entry = cls(**{name: data[name] for name in _DEFAULTS.keys() & data})
         entry.key = () if entry.kind == EXCLUSIVE else tuple((str(name), int(use)) for name, use in entry.key)
         return entry
 
 
+_DEFAULTS = {one.name: one.default for one in fields(Entry)}
+_get_name = itemgetter(0)
+
+
 def scope_of(key: Key) -> Scope:
-    return tuple(name for name, _ in key[:-1])
+    return tuple(map(_get_name, key[:-1]))
 
 
 def next_use(key: Key, count: int) -> Key:
@@ -136,4 +142,4 @@ def next_use(key: Key, count: int) -> Key:
 
 def place_of(key: Key) -> Place:
     """Identify a use of a step independently of how often its enclosing steps have been tried."""
-    return *(name for name, _ in key), key[-1][1]
+    return *map(_get_name, key), key[-1][1]

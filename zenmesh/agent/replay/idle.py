@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context
+from operator import attrgetter
 from typing import Any
 
 from zenmesh.agent.common.waiting import running_asyncio, running_trio, settle
 
 _UNSEEN_TURNS = 4  # uvloop hides its callbacks, such as those between two nested calls of `gather`
 
-IsOwn = Callable[[Context], bool]
+IsOwn = Callable[[Iterable[Context]], bool]
 
 
 def current_trio_task() -> Any:
@@ -45,13 +46,13 @@ async def await_idle(attempt: object, is_own: IsOwn, trio_task: Any, seconds: fl
 
 async def _is_busy(is_own: IsOwn, trio_task: Any) -> bool:
     if running_trio():
-        return trio_task is not None and any(map(is_own, _ready_in_trio(trio_task)))
+        return trio_task is not None and is_own(_ready_in_trio(trio_task))
     import asyncio
 
     if (ready := getattr(asyncio.get_running_loop(), "_ready", None)) is not None:
-        return any(is_own(handle._context) for handle in list(ready))
+        return is_own(map(attrgetter("_context"), list(ready)))
     for _ in range(_UNSEEN_TURNS):
-        if any(map(is_own, _ready_in_asyncio())):
+        if is_own(_ready_in_asyncio()):
             return True
         await asyncio.sleep(0)
     return False

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, replace
@@ -160,9 +160,9 @@ class Replay:
         _SCOPE.set(_Scope(self, (), []))
         self.turns.trio_task = current_trio_task()
 
-    def _is_around(self, key: Key, context: Context) -> bool:
-        scope = context.get(_SCOPE)
-        return scope is not None and scope.replay is self and scope.key != key and scope.key == key[: len(scope.key)]
+    def _is_around(self, key: Key, contexts: Iterable[Context]) -> bool:
+        keys = (scope.key for one in contexts if (scope := one.get(_SCOPE)) is not None and scope.replay is self)
+        return any(outer != key and outer == key[: len(outer)] for outer in keys)
 
     def when_loaded(self, callback: Callable[[], None]) -> None:
         """Start loading the history, and call `callback` with the task's lock once that is done."""

@@ -27,10 +27,11 @@ class ShiftedNumbers:
 
     async def check(self, name: str, record: str, stored: Answer | None, runner: Runner) -> None:
         """Call this before an ordinary step runs, or receives the `stored` result."""
-        stem, function = remove_number(name), _read_function(record)
+        function = _read_function(record)
         earlier = _read_function(stored.get("captures", "")) if stored else ""
         if not function or function == earlier:
             return
+        stem = remove_number(name)
         is_edited = bool(stored and earlier and self._replay.store.code not in stored["captures"])
         if is_edited:
             self._replaced.add((stem, earlier))

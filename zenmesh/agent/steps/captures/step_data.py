@@ -55,12 +55,15 @@ class Captures:
         self.starts = 0
         self.latest: dict[str, Digest] = {}  # by variable: its hash when a step that uses it last started
         self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
-        self.out = directories["out"]
         self._directories = directories
         self._key = key
         self._callers: dict[int, CodeType] = {}
         self._agent_globals: dict[str, object] = {}
         replay.on_outcome = self._on_outcome
+
+    @cached_property
+    def out(self) -> Path:
+        return self._directories["out"]
 
     @cached_property
     def hasher(self) -> Hasher:
