@@ -79,7 +79,6 @@ from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.schemas import OwnSchemas
 from lending.protocol.lender.state import LenderState
-from lending.protocol.migration.departures import Departures
 from lending.protocol.migration.draining import Draining
 from lending.protocol.migration.retries import MoveRetries
 from lending.protocol.migration.source import Moves
@@ -134,7 +133,7 @@ def work_services(
     borrower = build_borrower(context, to_lenders, lending, files, ledger, memory, archive, TaskMetrics(), paused)
     parts.destinations.is_withdrawn = find_service(TrustedLenders, borrower.services).is_withdrawn
     moves = Moves(context, direct, parts, lending, borrower.borrowing)
-    retries = MoveRetries(context, moves, Departures(context, direct, parts))
+    retries = MoveRetries(context, moves)
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
     lender = (

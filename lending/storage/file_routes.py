@@ -22,14 +22,6 @@ OPERATIONS = (MISSING, PUT, GET)
 LOCAL_OPERATIONS = (*OPERATIONS, *AHEAD.values())
 
 
-class Refused(Exception):
-    """A file request failed. `kind` is the cause, and the message is shown to the client."""
-
-    def __init__(self, kind: FailureKind, message: str) -> None:
-        super().__init__(message)
-        self.kind = kind
-
-
 class StoreRoutes:
     """Serves these operations from a node's chunk store, for `mesh.api.server`."""
 
@@ -39,36 +31,35 @@ class StoreRoutes:
         self._store = store
 
     def answer(self, operation: str, body: bytes) -> bytes | Failure:
-        try:
-            return carry_out(self._store, operation, body)
-        except Refused as error:
-            return Failure(kind=error.kind, message=str(error))
+        return carry_out(self._store, operation, body)
 
 
-def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
-    """Execute one of `LOCAL_OPERATIONS`, and return the response body. This does disk I/O. Raises Refused."""
+def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes | Failure:
+    """Execute one of `LOCAL_OPERATIONS`, and return the response body. This does disk I/O."""
     ahead = operation in AHEAD.values()
     try:
         if operation in (MISSING, AHEAD[MISSING]):
             return _missing(store, body, ahead)
         if operation in (PUT, AHEAD[PUT]):
             if not 0 < len(body) <= CHUNK:
-                raise Refused(FailureKind.USAGE, f"a chunk must be 1 to {CHUNK} bytes, got {len(body)}")
+                return Failure(kind=FailureKind.USAGE, message=f"a chunk must be 1 to {CHUNK} bytes, got {len(body)}")
             return store.put(body, fetched=ahead)
         if len(body) != HASH_SIZE:
-            raise Refused(FailureKind.USAGE, f"a chunk hash must be {HASH_SIZE} bytes, got {len(body)}")
+            return Failure(kind=FailureKind.USAGE, message=f"a chunk hash must be {HASH_SIZE} bytes, got {len(body)}")
         return store.get(body)
     except MissingChunk as error:
-        raise Refused(FailureKind.FAILED, str(error)) from error
+        return Failure(kind=FailureKind.FAILED, message=str(error))
     except DiskFull as error:
-        raise Refused(FailureKind.STORAGE, str(error)) from error
+        return Failure(kind=FailureKind.STORAGE, message=str(error))
     except StoreError as error:
-        raise Refused(FailureKind.STORAGE, f"the node's disk failed: {error}") from error
+        return Failure(kind=FailureKind.STORAGE, message=f"the node's disk failed: {error}")
 
 
-def _missing(store: ChunkStore, body: bytes, ahead: bool) -> bytes:
+def _missing(store: ChunkStore, body: bytes, ahead: bool) -> bytes | Failure:
     if len(body) % HASH_SIZE:
-        raise Refused(FailureKind.USAGE, f"expected a list of {HASH_SIZE}-byte chunk hashes, got {len(body)} bytes")
+        return Failure(
+            kind=FailureKind.USAGE, message=f"expected a list of {HASH_SIZE}-byte chunk hashes, got {len(body)} bytes"
+        )
     missing = b"".join(name for name in hashes_of(body) if not store.has(name, fetched=ahead))
     store.settle()
     return missing

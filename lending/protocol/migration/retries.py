@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from lending.protocol.migration.departures import Departures, Work
+from lending.protocol.migration.departures import Work
 from lending.protocol.migration.source import Move, Moves, MoveState, Step
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
@@ -29,10 +29,10 @@ AGAIN = "the migration will be retried if the connection is restored within two 
 class MoveRetries(Service):
     """Restarts aborted moves. Must be notified of a lost connection before `Moves` is."""
 
-    def __init__(self, context: Context, moves: Moves, departures: Departures) -> None:
+    def __init__(self, context: Context, moves: Moves) -> None:
         self._context = context
         self._moves = moves
-        self._departures = departures
+        self._departures = moves.departures
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if not carrier_of(link.address):

@@ -189,7 +189,7 @@ class Moves(Service):
         self._destinations = parts.destinations
         self._lending = lending
         self._borrowing = borrowing
-        self._departures = Departures(context, direct, parts)
+        self.departures = Departures(context, direct, parts)
         self._moves: dict[bytes, Move] = {}
         parts.files.keep_found(self.name, self._needed)
 
@@ -297,20 +297,20 @@ class Moves(Service):
 
     def movable(self) -> list[str]:
         """Return the agents whose run can be resumed on another node."""
-        return [run.lent.agent.name for run in self._roster.runs.values() if not self._departures.why_immobile(run)]
+        return [run.lent.agent.name for run in self._roster.runs.values() if not self.departures.why_immobile(run)]
 
     # before HANDOFF
 
     def obstacle(self, work: Work, now: Instant) -> str:
         """Return why the work cannot move to any node now, or an empty string if there is a candidate."""
-        request = self._departures.request(bytes(16), work, now)
-        return self._departures.why_immobile(work) or self._choose(request, None, {}, now)[1]
+        request = self.departures.request(bytes(16), work, now)
+        return self.departures.why_immobile(work) or self._choose(request, None, {}, now)[1]
 
     def start(self, work: Work, wanted: str | None, now: Instant, out: Outbox) -> Move | Failure:
         """Start moving a run or a conversation."""
-        request = self._departures.request(self._context.rng.bytes(16), work, now)
+        request = self.departures.request(self._context.rng.bytes(16), work, now)
         agent, run = request.lease.agent, run_name(work.borrower, request.order.run)
-        if why := self._departures.why_immobile(work):
+        if why := self.departures.why_immobile(work):
             return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {agent}: {why}")
         if wanted is not None and swarm_named(self._context.chain, wanted) == self._context.me.swarm:
             return Failure(kind=FailureKind.USAGE, message=f"{agent} is already at {wanted}: specify another swarm")
@@ -338,9 +338,9 @@ class Moves(Service):
             move.state = then
 
     def _work_or_abort(self, move: Move, now: Instant, out: Outbox) -> Work | None:
-        if move.work is None or not self._departures.is_current(move.work):
+        if move.work is None or not self.departures.is_current(move.work):
             self._abort(move, CONTINUED if move.conversation else OVER, now, out)
-        elif move.destination and (why := self._departures.why_blocked(move.work.borrower, move.destination)):
+        elif move.destination and (why := self.departures.why_blocked(move.work.borrower, move.destination)):
             self._abort(move, f"{move.to}: {why}", now, out)
         else:
             return move.work
@@ -349,7 +349,7 @@ class Moves(Service):
     def _choose(
         self, request: MoveRequest, wanted: str | None, tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        return self._departures.choose(request, self._offers(request, wanted), tried, now)
+        return self.departures.choose(request, self._offers(request, wanted), tried, now)
 
     def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
         """Return the possible destinations for a move, each with its offer.
@@ -371,7 +371,7 @@ class Moves(Service):
         """
         if (work := self._work_or_abort(move, now, out)) is None:
             return
-        request = self._departures.request(move.id, work, now, asleep=self._lending.is_asleep(work.borrower))
+        request = self.departures.request(move.id, work, now, asleep=self._lending.is_asleep(work.borrower))
         peer, why = self._choose(request, move.wanted, move.tried, now)
         if peer is None:
             self._abort(move, why, now, out)
@@ -413,7 +413,7 @@ class Moves(Service):
             self._ask_next(move, now, out)
             return
         self._enter(move, Step.ACCEPT, out)
-        for root in self._departures.request(move.id, work, now).directories():
+        for root in self.departures.request(move.id, work, now).directories():
             self._offer(move, root)
         if isinstance(work, Run):
             self._enter(move, Step.PREPARE, out)
@@ -480,7 +480,7 @@ class Moves(Service):
 
     def _release(self, move: Move, work: Work, to: PeerId, now: Instant, out: Outbox) -> None:
         """Persist the handoff, then send it."""
-        lease = self._departures.request(move.id, work, now).lease
+        lease = self.departures.request(move.id, work, now).lease
         move.work = None
         move.handoff = Handoff(
             move=move.id,
@@ -627,7 +627,7 @@ class Moves(Service):
     # commands
 
     def _move_agent(self, request_id: int, operation: MoveAgent, now: Instant, out: Outbox) -> None:
-        work = self._departures.find(operation.agent)
+        work = self.departures.find(operation.agent)
         started = work if isinstance(work, Failure) else self.start(work, operation.swarm, now, out)
         if isinstance(started, Failure):
             out.reply(request_id, started)
