@@ -309,6 +309,7 @@ def test_hints_that_are_far_larger_than_their_value_are_refused():
         read_input([], text, list[Change])
 
 
+@pytest.mark.long
 def test_hints_of_a_large_value_may_be_large():
     rows = [(number,) for number in range(70_000)]
     assert stored(rows, PLAIN) == rows

@@ -385,6 +385,7 @@ def test_a_resumed_attempt_does_not_reuse_an_outcome_from_before_its_save(act) -
     assert "before the last `task.save`" in str(start(worker, Crash("after_save", 1)).run.error)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("saves", ["after", "before", "the same value"])
 def test_saved_progress_survives_every_crash_without_a_stop(saves: str) -> None:
     def worker(task):

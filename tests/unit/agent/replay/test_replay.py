@@ -101,6 +101,7 @@ def test_a_timeout_is_replayed(loop) -> None:
     assert run_worker(worker, answers=["yes"]).step_calls == ["slow"]
 
 
+@pytest.mark.long
 def test_a_polling_loop_is_replayed_from_few_records(monkeypatch) -> None:
     polls, pages, store = itertools.count(1), [], attempts.Execution.store
     monkeypatch.setattr(attempts.Execution, "store", lambda *args: pages.append(args) or store(*args))

@@ -108,6 +108,7 @@ def settle(world: World, task) -> dict:
     return world.show(task)
 
 
+@pytest.mark.matrix
 @OUTCOMES
 @pytest.mark.parametrize("code", ["parent_ended", "call_cancelled"])
 def test_a_subtask_that_its_parent_no_longer_needs_has_its_owners_outcome(code, takes_s, state):
@@ -151,6 +152,7 @@ def test_a_step_of_a_cancelled_plan_has_its_owners_outcome(takes_s, state):
     assert ask(world.sim, "alpha", ShowPlan(name="p"))["state"] == state
 
 
+@pytest.mark.long
 def test_a_backup_continues_a_cancellation():
     sim, agents = backed(beta=(hosted(),))
     agents.takes = 1000 * SECOND

@@ -211,6 +211,7 @@ def test_a_repeated_removal_keeps_the_tasks_that_have_ended_since():
     assert [row["id"] for row in made.ask(TaskList())["tasks"]] == [later[0]["id"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("entries", [1, 2, 3, 5])
 def test_a_removal_that_a_failover_interrupts_reports_its_task(entries):
     made = shared_fleet()

@@ -45,6 +45,7 @@ def test_no_further_action_is_granted(is_hosted: bool) -> None:
     assert outcome(world, task) == ("CANCELLED", [], 1)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("why", ["abandoned", "lender lost", "action hangs"])
 def test_the_wait_ends_with_a_warning(why: str) -> None:
     world, task = paying(pays_s=1000)
@@ -58,6 +59,7 @@ def test_the_wait_ends_with_a_warning(why: str) -> None:
     assert (outcome(world, task), len(world.agents.runs)) == (("CANCELLED", ["unknown_outcome"], 0), 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_hosted", [False, True])
 def test_the_error_says_that_the_outcome_is_unknown(is_hosted: bool) -> None:
     world, task = paying(is_hosted=is_hosted, pays_s=1000)
