@@ -27,7 +27,7 @@ from tests.support.transfer_node import TransferNode, random_file, transfer_node
 from wire.ids import PeerId, peer_id_of
 from wire.keys import SigningKey
 from wire.types import MIB
-from zenmesh.files import pack
+from zenmesh.files import snapshot
 
 Fill = Callable[[Path, int], None]
 
@@ -79,7 +79,7 @@ def _far(directory: Path) -> Iterator[tuple[subprocess.Popen[str], str, str, byt
 async def _serve(directory: Path) -> None:
     """Serve `directory`. For each input line, print the chunk bytes sent so far and the peak memory use."""
     async with transfer_node(directory / "far", FAR) as node, bare_host(ed25519_keys(FAR + 1)) as bare:
-        root = await trio.to_thread.run_sync(pack, directory / "tree", node.store)
+        root = await trio.to_thread.run_sync(snapshot, directory / "tree", node.store, print)
         near = libp2p_peer(NEAR)
         node.offer(root, near)
 

@@ -23,7 +23,7 @@ from bootstrap.home.home import Home
 from lending.protocol.effects.agent_io import AgentReady, RunProgress
 from lending.sandbox.sandbox import Sandbox
 from tests.support.agents import AgentDriver, working
-from zenmesh.files import pack, unpack
+from zenmesh.files import snapshot, unpack
 
 pytestmark = pytest.mark.processes
 
@@ -56,7 +56,7 @@ async def index(
     driver: AgentDriver, corpus: Path, out: Path, **fields: Any
 ) -> tuple[Any, dict[str, dict[str, list[int]]]]:
     """Run the indexer agent on `corpus`. Return its result and the index that it wrote."""
-    root = pack(corpus, driver.chunks)
+    root = snapshot(corpus, driver.chunks, print)
     ended = await driver.work("indexer-1", {"lang": "de"}, files=root, want_files=True, **fields)
     assert ended.files is not None, ended
     assert ended.value is not None
@@ -87,7 +87,7 @@ async def test_indexer_resumes_after_a_retry(tmp_path: Path) -> None:
         await driver.heard(AgentReady, agent="indexer-1")
         kept.mkdir()
         os.mkfifo(stuck)  # the agent blocks on this FIFO at the second text
-        run = driver.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, driver.chunks))
+        run = driver.begin("indexer-1", {"lang": "de"}, key="k", files=snapshot(corpus, driver.chunks, print))
         await driver.heard(RunProgress, note="1.txt")
         assert "apfel" in json.loads(read.read_text())
         # no text has this word, so an agent that reads the text again does not find it
@@ -112,7 +112,9 @@ async def test_indexer_resumes_after_a_move(tmp_path: Path) -> None:
     read.write_text('{"planted": [0]}')
     async with examples(tmp_path, "indexer") as driver:
         shutil.copytree(corpus, tmp_path / "left" / "task")
-        _, found = await index(driver, corpus, tmp_path / "index", checkpoint=pack(tmp_path / "left", driver.chunks))
+        _, found = await index(
+            driver, corpus, tmp_path / "index", checkpoint=snapshot(tmp_path / "left", driver.chunks, print)
+        )
     assert found["planted"] == {"0.txt": [0]}
     assert "0.txt" not in found["apfel"]
 
@@ -137,7 +139,7 @@ async def test_duplicates_are_found(tmp_path: Path) -> None:
     for name, content in {"a": "1", "old/a b": "1", "b": "2", "c": "3", "old/c": "3"}.items():
         (photos / name).write_text(content)
     async with examples(tmp_path, "duplicates") as driver:
-        found = await driver.result("duplicates-1", files=pack(photos, driver.chunks))
+        found = await driver.result("duplicates-1", files=snapshot(photos, driver.chunks, print))
     groups = [sorted(group.splitlines()) for group in found.split("\n\n")]
     assert sorted(groups) == [["./a", "./old/a b"], ["./c", "./old/c"]]
 
@@ -149,7 +151,7 @@ async def test_a_test_suite_is_run(tmp_path: Path, passes: bool) -> None:
     body = f"import unittest\nclass T(unittest.TestCase):\n    def test_it(self): self.assertTrue({passes})\n"
     (suite / "test_it.py").write_text(body)
     async with examples(tmp_path, "tests") as driver:
-        ended = await driver.work("tests-1", files=pack(suite, driver.chunks), want_files=True)
+        ended = await driver.work("tests-1", files=snapshot(suite, driver.chunks, print), want_files=True)
         assert ended.value is not None, ended
         assert ended.files is not None
         unpack(ended.files, driver.chunks, tmp_path / "report")

@@ -45,14 +45,12 @@ __all__ = [
     "entries_of",
     "has_history",
     "make_branch",
-    "pack",
     "pack_changes",
     "pack_file",
     "preview",
     "read_file",
     "receive",
     "remove",
-    "repository_paths",
     "restore",
     "send_directory",
     "send_next_turn",
@@ -71,12 +69,11 @@ _DEFINED_IN = {
     "borrower.patch": ("Change", "changes", "diff"),
     "borrower.turns": ("send_next_turn",),
     "git.commits": ("has_history",),
-    "git.git": ("repository_paths",),
     "lender.lending": ("Baseline", "pack_changes", "receive"),
     "trees.disk": ("disk_usage", "empty", "remove"),
     "trees.node": ("NodeChunks", "Progress"),
     "trees.packer": ("pack_file",),
-    "trees.packing": ("pack", "snapshot"),
+    "trees.packing": ("snapshot",),
     "trees.store": ("Caps", "Chunks", "deleted", "entries_of", "read_file", "size_of"),
     "trees.unpacking": ("check_out", "restore", "unpack"),
 }
@@ -89,12 +86,11 @@ if TYPE_CHECKING:
     from zenmesh.files.borrower.patch import Change, changes, diff
     from zenmesh.files.borrower.turns import send_next_turn
     from zenmesh.files.git.commits import has_history
-    from zenmesh.files.git.git import repository_paths
     from zenmesh.files.lender.lending import Baseline, pack_changes, receive
     from zenmesh.files.trees.disk import disk_usage, empty, remove
     from zenmesh.files.trees.node import NodeChunks, Progress
     from zenmesh.files.trees.packer import pack_file
-    from zenmesh.files.trees.packing import pack, snapshot
+    from zenmesh.files.trees.packing import snapshot
     from zenmesh.files.trees.store import Caps, Chunks, deleted, entries_of, read_file, size_of
     from zenmesh.files.trees.unpacking import check_out, restore, unpack
 else:

@@ -1,4 +1,4 @@
-"""`pack` and `unpack` handle unusual directories, or report why they cannot."""
+"""Packing and unpacking handle unusual directories, or report why they cannot."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from lending.storage.chunks import ChunkStore, MissingChunk
 from tests.support.outcomes import raises
 from wire.types import MIB
 from zenmesh.common.manifest import CHUNK
-from zenmesh.files import Caps, DirectoryError, pack, unpack
+from zenmesh.files import Caps, DirectoryError, entries_of, send_directory, snapshot, unpack
 
 
 @pytest.fixture
@@ -30,10 +30,10 @@ def tree(tmp_path: Path) -> Path:
 def test_symlink_pointing_outside_is_reported_or_skipped(store: ChunkStore, tree: Path) -> None:
     (tree / "keep").write_text("this")
     (tree / "passwords").symlink_to("/etc/passwd")
-    with raises(DirectoryError, "tree/passwords", "symlink", "outside the directory"):
-        pack(tree, store)
+    with raises(DirectoryError, "passwords", "symlink", "outside the directory"):
+        send_directory(tree, store, print)
     told: list[str] = []
-    unpack(pack(tree, store, told.append), store, tree.parent / "copy")
+    unpack(snapshot(tree, store, print), store, tree.parent / "copy", tell=told.append)
     assert os.listdir(tree.parent / "copy") == ["keep"]
     assert len(told) == 1
 
@@ -49,8 +49,8 @@ def test_internal_symlinks_are_sent_in_normalized_form(
     (tree / "a" / "up").symlink_to("..")
     (tree / "here").mkdir()
     (tree / "here" / "link").symlink_to(target.format(tree=tree))
-    unpack(pack(tree, store), store, tree.parent / "copy")
-    assert os.readlink(tree.parent / "copy" / "here" / "link") == travels
+    sent = {entry.path: entry for entry in entries_of(send_directory(tree, store, print), store)}
+    assert sent[b"here/link"].content == travels.encode()
 
 
 def test_chained_symlinks_cannot_escape(store: ChunkStore, tree: Path) -> None:
@@ -58,22 +58,22 @@ def test_chained_symlinks_cannot_escape(store: ChunkStore, tree: Path) -> None:
     (tree / "a" / "b" / "top").symlink_to("../..")
     (tree / "out").symlink_to("a/b/top/../chunks")  # looks like a/b/chunks, but resolves to the tree's sibling
     with pytest.raises(DirectoryError, match="points outside"):
-        pack(tree, store)
+        send_directory(tree, store, print)
 
 
 def test_sockets_and_pipes_are_not_sent_as_data(store: ChunkStore, tree: Path) -> None:
-    empty = pack(tree, store)
+    empty = snapshot(tree, store, print)
     os.mkfifo(tree / "pipe")
     with socket.socket(socket.AF_UNIX) as sock:
         here = os.open(tree, os.O_RDONLY)
         sock.bind(f"/proc/self/fd/{here}/socket")  # its own path may be too long for a socket
         os.close(here)
-    assert pack(tree, store) == empty
+    assert snapshot(tree, store, print) == empty
 
 
 def test_unpack_never_overwrites_files(store: ChunkStore, tree: Path) -> None:
     (tree / "mine").write_text("mine")
-    root = pack(tree, store)
+    root = snapshot(tree, store, print)
     with pytest.raises(DirectoryError, match="tree is not empty"):
         unpack(root, store, tree)
     assert (tree / "mine").read_text() == "mine"
@@ -90,14 +90,14 @@ def test_size_and_entry_limits_are_enforced(store: ChunkStore, tree: Path, caps:
     (tree / "a").write_text("four")
     (tree / "b").write_text("1")
     with pytest.raises(DirectoryError, match=says):
-        unpack(pack(tree, store), store, tree.parent / "copy", caps)
+        unpack(snapshot(tree, store, print), store, tree.parent / "copy", caps)
     assert not (tree.parent / "copy").exists()
 
 
 def test_missing_data_is_reported_and_nothing_is_left_behind(store: ChunkStore, tree: Path) -> None:
     (tree / "a").write_text("here")
     (tree / "b").write_bytes(b"b" * CHUNK)
-    root = pack(tree, store)
+    root = snapshot(tree, store, print)
     (tmp := tree.parent / "copy").mkdir()
     for chunk in (tree.parent / "chunks").iterdir():
         if chunk.read_bytes().startswith(b"bbb"):
@@ -109,18 +109,18 @@ def test_missing_data_is_reported_and_nothing_is_left_behind(store: ChunkStore, 
 
 def test_missing_directory_is_reported(store: ChunkStore, tree: Path) -> None:
     with pytest.raises(DirectoryError, match="nothing: No such file or directory"):
-        pack(tree / "nothing", store)
+        snapshot(tree / "nothing", store, print)
 
 
 @pytest.mark.long
 def test_one_more_file_among_many_changes_few_chunks(store: ChunkStore, tree: Path) -> None:
     for number in range(3000):
         (tree / f"{number:04}").write_bytes(number.to_bytes(4, "big") * 1000)
-    pack(tree, store)
+    snapshot(tree, store, print)
     chunks = store_size(tree.parent / "chunks")
     assert len(store) < 60  # small files share chunks
     (tree / "0010-and-a-half").write_bytes(b"new" * 1000)
-    pack(tree, store)
+    snapshot(tree, store, print)
     assert store_size(tree.parent / "chunks") - chunks < 4 * MIB
 
 

@@ -24,7 +24,7 @@ from zenmesh.common.directories import user_home
 from zenmesh.common.manifest import KIB, MIB, Checkout, shown
 from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
+from zenmesh.files.trees.errors import DirectoryError, left_out
 from zenmesh.files.trees.memo import remembered
 from zenmesh.files.trees.paths import MAX_LINKS, parents
 
@@ -177,18 +177,6 @@ def checkout_of(directory: Path, *, for_sending: bool = True) -> Checkout:
     texts = [b"" if file.is_symlink() else _rules(file) for file in inner] or [b""]  # as git does
     texts[0] = b"".join(_rules(file) for file in outer if not (for_sending and _has_link_in(top, file))) + texts[0]
     return Checkout(os.fsencode(prefix), tuple(texts))
-
-
-def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
-    """Return the files below `directory` that git does not ignore, including files in submodules.
-
-    A tracked file may be missing from the working tree. Raises DirectoryError.
-    """
-    with Report(tell) as report, as_directory_error(directory):
-        known = known_in(directory)
-        for path, why in known.foreign.items():
-            report(path, why)
-    return sorted(known.tracked | known.untracked)
 
 
 def known_in(directory: Path) -> ListedPaths:

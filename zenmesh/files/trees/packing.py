@@ -9,11 +9,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from zenmesh.common.manifest import GIB, MAX_FILE, Entry, Kind, shown
+from zenmesh.common.manifest import GIB, MAX_FILE, Entry, Kind
 from zenmesh.files.trees.disk import READ, REPLACED, UNREADABLE, Found, kind_of_file, opened, read_pieces, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
+from zenmesh.files.trees.errors import Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.packer import Packer
-from zenmesh.files.trees.paths import ESCAPING_SYMLINK, inner_target
+from zenmesh.files.trees.paths import inner_target
 from zenmesh.files.trees.store import Caps, Chunks
 
 _LATEST = (1 << 63) - 1
@@ -32,7 +32,7 @@ class Reader:
         mode = found.status.st_mode
         try:
             if found.problem:
-                self._leave_out(found.path, found.problem)
+                self._report(found.path, left_out(found.problem))
             elif stat.S_ISREG(mode):
                 self._read_file(found)
             elif stat.S_ISDIR(mode):
@@ -43,11 +43,11 @@ class Reader:
                 link = entry_of(found.path, Kind.LINK, found.status)
                 self._add(replace(link, content=inner, target=b"" if exact == inner else exact))
             elif stat.S_ISSOCK(mode) or stat.S_ISFIFO(mode):
-                self._leave_out(found.path, "is a socket or a named pipe", has_data=False)
+                self._report(found.path, left_out("is a socket or a named pipe"))
             else:
-                self._leave_out(found.path, "is a device")
+                self._report(found.path, left_out("is a device"))
         except PermissionError:
-            self._leave_out(found.path, UNREADABLE)
+            self._report(found.path, left_out(UNREADABLE))
         except OSError as error:
             if error.errno not in REPLACED:
                 raise
@@ -57,7 +57,7 @@ class Reader:
         try:
             status = os.fstat(handle)
             if status.st_size > MAX_FILE:
-                self._leave_out(found.path, f"is larger than {MAX_FILE // GIB} GiB")
+                self._report(found.path, left_out(f"is larger than {MAX_FILE // GIB} GiB"))
             elif stat.S_ISREG(status.st_mode):
                 entry = entry_of(found.path, kind_of_file(status.st_mode), status, status.st_size)
                 self._add(entry, read_pieces(handle, status.st_size))
@@ -67,9 +67,6 @@ class Reader:
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         self._packer.add(entry, pieces)
 
-    def _leave_out(self, path: bytes, why: str, *, has_data: bool = True) -> None:
-        self._report(path, left_out(why))
-
 
 class RelocatingReader(Reader):
     """Converts absolute symlinks that point into the directory to relative ones, so that they work in the copy."""
@@ -77,22 +74,6 @@ class RelocatingReader(Reader):
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         absolute = entry.content and entry.target.startswith(b"/")
         self._packer.add(replace(entry, target=b"") if absolute else entry, pieces)
-
-
-class _Version1Reader(Reader):
-    strict = False
-
-    def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
-        if entry.is_extra:
-            self._leave_out(entry.path, f"{ESCAPING_SYMLINK}: replace it with a copy, or remove it")
-        else:
-            self._packer.add(replace(entry, mode=None, mtime_ns=None, target=b""), pieces)
-
-    def _leave_out(self, path: bytes, why: str, *, has_data: bool = True) -> None:
-        if not self.strict:
-            super()._leave_out(path, why)
-        elif has_data:
-            raise DirectoryError(f"{shown(os.path.join(self._top, path))} {why}")
 
 
 def entry_of(path: bytes, kind: Kind, status: os.stat_result, size: int = 0) -> Entry:
@@ -120,21 +101,6 @@ def snapshot(
             for name, path in sorted(source.items()):
                 if os.path.lexists(path):
                     _read_as(os.fsencode(name), path, Reader(path.parent, packer, report))
-        return packer.finish()
-
-
-def pack(directory: Path, store: Chunks, skip: Tell | None = None) -> bytes:
-    """Store a directory in manifest format version 1, in which identical contents always produce the same root hash.
-
-    That format cannot represent modes, timestamps, or symlinks that point outside the directory. By default, an entry
-    that cannot be sent raises DirectoryError. If the `skip` callback is given, the entry is skipped and reported to
-    the callback instead.
-    """
-    packer = Packer(store)
-    with Report(skip or (lambda _: None)) as report, as_directory_error(directory):
-        reader = _Version1Reader(directory, packer, report)
-        reader.strict = skip is None
-        _read_all(directory, reader)
         return packer.finish()
 
 

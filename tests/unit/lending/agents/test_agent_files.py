@@ -9,7 +9,7 @@ import pytest
 
 from lending.protocol.effects.agent_io import AgentReady, RunEnded
 from tests.support.agents import AgentDriver, python, speaker, working
-from zenmesh.files import pack, unpack
+from zenmesh.files import snapshot, unpack
 
 COPY = """
 import shutil
@@ -59,7 +59,7 @@ def made(driver: AgentDriver, ended: RunEnded, copy: Path) -> dict[str, str]:
 
 async def test_a_program_runs_in_the_directory_and_its_changes_come_back(tmp_path: Path, corpus: Path) -> None:
     async with working(tmp_path, python(CHANGE)) as driver:
-        ended = await driver.work("test-1", files=pack(corpus, driver.chunks), want_files=True)
+        ended = await driver.work("test-1", files=snapshot(corpus, driver.chunks, print), want_files=True)
         assert ended.value == b"\"['notes', 'sub']\""
         assert made(driver, ended, tmp_path / "back") == {"notes": "somemore", "new": "new", "locked/x": ""}
         assert await driver.result("test-1") == [], "the next task finds nothing"
@@ -68,7 +68,7 @@ async def test_a_program_runs_in_the_directory_and_its_changes_come_back(tmp_pat
 @pytest.mark.long
 async def test_lines_agent_gets_separate_input_and_output_directories(tmp_path: Path, corpus: Path) -> None:
     async with working(tmp_path, speaker(COPY)) as driver:
-        root = pack(corpus, driver.chunks)
+        root = snapshot(corpus, driver.chunks, print)
         ended = await driver.work("test-1", files=root, want_files=True)
         assert ended.value == b'["notes", "sub"]'
         expected = {f"copy/{name}": text for name, text in texts(corpus).items()}
@@ -122,6 +122,6 @@ for line in heard():
         pid, _ = await driver.result("test-1")
         await driver.heard(AgentReady)
         os.kill(pid, 9)
-        run = driver.begin("test-1", files=pack(corpus, driver.chunks))
+        run = driver.begin("test-1", files=snapshot(corpus, driver.chunks, print))
         assert (await driver.ended(run)).lost
         assert (await driver.result("test-1"))[1] == []

@@ -146,7 +146,7 @@ async def test_a_repository_has_one_commit_and_its_changes_come_back(tmp_path: P
         (repo / name).write_text("built\n")
     script = "git status -s; git log --format=tformat:one; date > edited; mv removed built; git commit -qam x"
     async with working(tmp_path, shell(mode, closed=True), sandbox=bubblewrap(tmp_path)) as driver:
-        sent = files.pack(repo, driver.chunks)
+        sent = files.snapshot(repo, driver.chunks, print)
         ended = await driver.script(script, files=sent, repo=True, want_files=True)
         assert ended.value == b'"one"', ended
         changes = files.changes(sent, ended.files, driver.chunks, pytest.fail)

@@ -165,7 +165,9 @@ async def test_stateful_agent_does_not_accept_another_agents_working_directory(t
     code = SPEAKER.replace("version=1", "state=True") + SCRIPTS
     async with working(tmp_path, python(code, mode=Mode.LINES)) as driver:
         assert (
-            await driver.result("test-1", ["", "ls"], checkpoint=files.pack(tmp_path / "brought", driver.chunks))
+            await driver.result(
+                "test-1", ["", "ls"], checkpoint=files.snapshot(tmp_path / "brought", driver.chunks, print)
+            )
             == []
         )
 
@@ -188,7 +190,7 @@ async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: P
         printf '#!%s\\nprint("works")' $PWD/v/bin/python > v/bin/tool; chmod +x v/bin/tool"""
     pool = speaker(SCRIPTS, count=2, closed=True, standby=1)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
-        fields = {"files": files.pack(repo, driver.chunks), "repo": True, "want_files": True}
+        fields = {"files": files.snapshot(repo, driver.chunks, print), "repo": True, "want_files": True}
         ended = await driver.ended(await moved(driver, before, "v/bin/tool; date > $TASK/late", **fields))
         assert ended.value == b'["works"]', ended
         assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"late"]

@@ -39,7 +39,7 @@ def test_chunks_being_stored_are_not_deleted(tmp_path, store):
 @pytest.mark.long
 def test_the_packs_of_a_second_process_match_the_files(tmp_path, store):
     write(tmp_path / "sent", {f"part{number % 7}/file{number}": str(number) for number in range(2000)})
-    trees.write(files.pack(tmp_path / "sent", store), store, task := tmp_path / "task")
+    trees.write(files.snapshot(tmp_path / "sent", store, print), store, task := tmp_path / "task")
     assert sh(task, "git fsck --strict 2>&1; git status --short; git show HEAD:part3/file1998").strip() == "1998"
 
 
