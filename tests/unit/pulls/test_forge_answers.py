@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.coding.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
-from zenmesh.coding.conversation.pulls.forges.forge import HttpError
+from zenmesh.coding.conversation.pulls.forges import GitHub, GitLab, gitea
+from zenmesh.coding.conversation.pulls.forges.forge import Check, HttpError, PullRequestInfo
 from zenmesh.coding.conversation.pulls.remotes import Remote
 
 FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")

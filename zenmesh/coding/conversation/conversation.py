@@ -18,7 +18,12 @@ from zenmesh.client.target import StrPath
 from zenmesh.client.task import ENDED, Task, optional_path, printable
 from zenmesh.codes import Code, Coded
 from zenmesh.coding.conversation.standby import request_standby
+from zenmesh.common.manifest import read_root
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
+from zenmesh.files.borrower import origins
+from zenmesh.files.git import git
+from zenmesh.files.git.rules import matcher
+from zenmesh.files.trees.errors import as_directory_error, some
 
 if TYPE_CHECKING:
     from zenmesh.coding.git.committing import Commits
@@ -286,9 +291,6 @@ class Conversation:
         return commits.make(message, OwnGit(hooks=hooks, must_sign=hooks))
 
     def _finished_work(self) -> Task:
-        from zenmesh.files.borrower import origins
-        from zenmesh.files.git.rules import matcher
-
         if (work := self.last_work()) is None:
             raise UsageError("the agent has not saved any changes yet")
         self._check_ended("its changes may be incomplete")
@@ -299,7 +301,6 @@ class Conversation:
 
     def _apply_for_commit(self, work: Task) -> None:
         from zenmesh.coding.git import committing
-        from zenmesh.files.borrower import origins
 
         sent, result = work._roots()
         committing.check_commit(self._place(sent.hex()), concludes_merge=True)
@@ -398,8 +399,6 @@ class Conversation:
         return Task(session, show(session, self.id, after=self.task.id, results=False)["last_turn"])
 
     def _go_back_to(self, turn: Turn) -> None:
-        from zenmesh.files.borrower import origins
-
         if (last := self.info()["last_turn"].get("sent_files")) and (sent := turn.get("sent_files")):
             origins.keep_rules(bytes.fromhex(last), bytes.fromhex(sent))  # keep any exclusions added since
         row = self._client.call("conversation/rewind", {"task": turn["id"]})
@@ -412,7 +411,6 @@ class Conversation:
         method copies those settings into `options`.
         """
         from zenmesh.files import has_history
-        from zenmesh.files.borrower import origins
 
         options = self.options
         if (sent := last.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent))):
@@ -433,10 +431,7 @@ class Conversation:
 
         `sent` is the root hash of the files that were sent with the turn.
         """
-        from zenmesh.common.manifest import read_root
-        from zenmesh.files.borrower import origins
         from zenmesh.files.borrower.conversation import place_of
-        from zenmesh.files.trees.errors import as_directory_error
 
         with as_directory_error():
             checkout = read_root(self._client._session.chunks().get(root := bytes.fromhex(sent))).checkout
@@ -448,7 +443,6 @@ class Conversation:
         Return the local directory and the journal entries, newest first.
         """
         from zenmesh.files.borrower import journal
-        from zenmesh.files.trees.errors import as_directory_error
 
         works = [apply_id_of(turn) for turn in turns]
         sent = next(filter(None, (turn.get("sent_files") for turn in reversed(turns))), None)
@@ -472,9 +466,7 @@ class Conversation:
         An undo restores the working tree but does not modify commits, so the changes remain in the git history.
         """
         from zenmesh.files.borrower.git_sending import committed_between
-        from zenmesh.files.git import git
         from zenmesh.files.git.commits import GitData
-        from zenmesh.files.trees.errors import as_directory_error, some
 
         # A journal can still exist after the node has deleted the turn's files.
         with suppress(ZenmeshError), as_directory_error():
@@ -486,8 +478,6 @@ class Conversation:
 
     def _tell_lasting(self, rewound: Sequence[Turn], handled: Container[tuple[str, str | None]]) -> None:
         """Warn about rewound turns whose applied changes cannot be undone, because the undo journals are gone."""
-        from zenmesh.files.borrower import origins
-
         for turn in rewound:
             origin = origins.recall(bytes.fromhex(sent)) if (sent := turn.get("sent_files")) else None
             if origin and turn["files"] in origin.applied and (apply_id_of(turn), turn["files"]) not in handled:
@@ -512,7 +502,6 @@ def warn_of_rejected_edits(conversation: Conversation, work: Task, *, earlier: b
     from zenmesh.files.borrower.conversation import Conversation as SentFiles
     from zenmesh.files.borrower.patch import Patch
     from zenmesh.files.borrower.rejected import RejectedEdits
-    from zenmesh.files.trees.errors import as_directory_error
 
     with suppress(ZenmeshError), as_directory_error():  # if it matters, the caller hits the same error
         (sent, result), store = work._roots(), work._session.chunks()

@@ -21,8 +21,7 @@ from zenmesh.coding.conversation.pulls.checkout import Checkout
 from zenmesh.coding.conversation.pulls.excerpts import MAX_LINE, tail_of
 from zenmesh.coding.conversation.pulls.finding import find_pull_request
 from zenmesh.coding.conversation.pulls.fixing import MAX_CHECKS, Feedback, Fix, FixMessage, place_of
-from zenmesh.coding.conversation.pulls.forges import Comment
-from zenmesh.coding.conversation.pulls.forges.forge import FAILED, HARMLESS, STATES
+from zenmesh.coding.conversation.pulls.forges.forge import FAILED, HARMLESS, STATES, Comment
 from zenmesh.coding.conversation.pulls.notes import PushRecords
 from zenmesh.coding.conversation.pulls.pushing import check_push
 from zenmesh.coding.conversation.pulls.restrictions import conversations_behind, restrict

@@ -15,7 +15,6 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from zenmesh.coding.images.choosing import check_setting
 from zenmesh.coding.project.needs import HOST, MAX_NEEDS, TOOL, are_names, are_variables, entries_of
@@ -23,9 +22,6 @@ from zenmesh.coding.project.services import services_in
 from zenmesh.common.command_text import check_commands
 from zenmesh.common.toml_files import decode_text, parse_toml, read_start
 from zenmesh.errors import UsageError
-
-if TYPE_CHECKING:
-    pass
 
 FILE = ".zenmesh.toml"
 MAX_BYTES = 64 * 1024

@@ -17,7 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from zenmesh.client.settings_file import FORGES, UserSettings
-from zenmesh.coding.conversation.pulls.forges import KNOWN, PullRequestInfo, forge_for, setting_for
+from zenmesh.coding.conversation.pulls.forges import KNOWN, forge_for, setting_for
+from zenmesh.coding.conversation.pulls.forges.forge import PullRequestInfo
 from zenmesh.coding.conversation.pulls.notes import USER_BRANCHES, PushRecord, PushRecords
 from zenmesh.coding.conversation.pulls.programs import Programs
 from zenmesh.coding.conversation.pulls.remotes import Remote, Remotes

@@ -17,7 +17,7 @@ from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.coding.conversation.conversation import Conversation
 from zenmesh.coding.conversation.pulls.excerpts import LOG_TAIL, tail_of
-from zenmesh.coding.conversation.pulls.forges import Check, Comment
+from zenmesh.coding.conversation.pulls.forges.forge import Check, Comment
 from zenmesh.coding.conversation.pulls.notes import PullRequestRecord
 from zenmesh.coding.conversation.pulls.status import PullRequestStatus
 from zenmesh.coding.conversation.words import UserMessage

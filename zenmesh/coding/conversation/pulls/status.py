@@ -15,8 +15,7 @@ from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.conversation.pulls.checkout import Checkout
 from zenmesh.coding.conversation.pulls.destination import Destination
 from zenmesh.coding.conversation.pulls.excerpts import comment_text, log_text, one_line
-from zenmesh.coding.conversation.pulls.forges import Check, Comment
-from zenmesh.coding.conversation.pulls.forges.forge import COMMIT, FAILED, STATES, State
+from zenmesh.coding.conversation.pulls.forges.forge import COMMIT, FAILED, STATES, Check, Comment, State
 from zenmesh.coding.handover.masking import Secrets
 from zenmesh.common.text import clean
 from zenmesh.errors import OperationFailed

@@ -21,19 +21,6 @@ from zenmesh.coding.conversation.pulls.remotes import Remote
 from zenmesh.common.directories import settings_file
 from zenmesh.errors import OperationFailed, UsageError
 
-__all__ = [
-    "KNOWN",
-    "Check",
-    "Comment",
-    "CustomCommand",
-    "Forge",
-    "GitHub",
-    "GitLab",
-    "PullRequestInfo",
-    "forge_for",
-    "setting_for",
-]
-
 KNOWN = {"github.com": "gh", "gitlab.com": "glab", "codeberg.org": "https://codeberg.org"}
 
 
