@@ -17,7 +17,7 @@ If the check passes here, it should also pass on a fresh checkout of the returne
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -51,7 +51,7 @@ from zenmesh.files.lender.left_behind import whole_directories
 from zenmesh.files.lender.lending import paths_in
 from zenmesh.files.trees.caches import is_disposable
 from zenmesh.files.trees.disk import names_in, opened
-from zenmesh.files.trees.errors import DirectoryError, left_out, some
+from zenmesh.files.trees.errors import DirectoryError, left_out, names_of, some
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import entries_of
 
@@ -198,7 +198,7 @@ class ProjectSteps:
         Call this after the agent's changes have been packed. This blocks.
         """
         if changed := self._local.changed_in_result():
-            tell(left_out(f"changes to files that the setup created ({_some(changed)})"))
+            tell(left_out(f"changes to files that the setup created ({names_of(changed)})"))
 
     def _tell(self, sentence: str) -> None:
         self.notes.append(sentence)
@@ -272,7 +272,7 @@ class ProjectSteps:
         if not changed and inputs.key in (about.setup, about.setup_after):
             return None
         if changed := changed | {path for path, _ in about.inputs.items() ^ inputs.files.items()}:
-            self._tell(f"running the setup again because of changes in {_some(changed)}")
+            self._tell(f"running the setup again because of changes in {names_of(changed)}")
         return inputs
 
     async def _set_up_for(self, changes: bytes) -> Check | None:
@@ -291,7 +291,7 @@ class ProjectSteps:
         if await in_thread(lambda: any(os.path.lexists(space.task / os.fsdecode(path)) for path in about.made)):
             return False
         if changed := await in_thread(self._changed_reads, about, self._order.changes):
-            self._tell(f"running the setup again because of changes in {_some(changed)}")
+            self._tell(f"running the setup again because of changes in {names_of(changed)}")
             return False
         await in_thread(self._files.add_result, about)
         return True
@@ -317,7 +317,7 @@ class ProjectSteps:
             about.result = result | about.result
             return outcome
         if replaced := await in_thread(lambda: local.put_back(local.of_agent(aside), replace=False)):
-            self._tell(f"the setup replaced {_some(replaced)}, overwriting any changes that the agent made there")
+            self._tell(f"the setup replaced {names_of(replaced)}, overwriting any changes that the agent made there")
         about.setup, about.setup_after, about.inputs = inputs.key, after.key, after.files
         about.result, about.of_check = result, {}
         paths = await in_thread(self._readable, after.changes)
@@ -362,7 +362,7 @@ class ProjectSteps:
         files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
         if needed := set(edited).difference(setup_files.chosen(Project(), edited)):  # except lock files
-            return f"the setup modifies {_some(needed)}, and changes to existing files cannot be cached"
+            return f"the setup modifies {names_of(needed)}, and changes to existing files cannot be cached"
         await in_thread(lambda: space.set_aside(files.ignored, _names(space.state)))
         saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
         await in_thread(files.add_kept)
@@ -378,7 +378,7 @@ class ProjectSteps:
         made = _made(found, before)
         if visible := [path for path, has_files in made.items() if has_files]:
             self._tell(
-                f"the setup created {_some(visible)}, which git does not ignore. Files created by the setup are not"
+                f"the setup created {names_of(visible)}, which git does not ignore. Files created by the setup are not"
                 " included in the task's result"
             )
         hidden = {*visible, *(path for path in made if path + b"/.gitignore" in ignored)}
@@ -393,7 +393,9 @@ class ProjectSteps:
         began = await in_thread(files.edits, await in_thread(files.changes))
         found, paths, empty = await in_thread(local.clear_for_check)
         if empty:
-            self._tell(f"empty directories are not included in the result, so the check runs without {_some(empty)}")
+            self._tell(
+                f"empty directories are not included in the result, so the check runs without {names_of(empty)}"
+            )
         beside, ignored = whole_directories(sorted(local.of_agent(found))), set(files.ignored)
         with_new_files = ("sh", "-c", _WITH_NEW_FILES, "sh") * self._order.repo
         outcome = await self._run(self.commands.check, (*self.with_services(), *with_new_files))
@@ -419,7 +421,7 @@ class ProjectSteps:
         new = [path for path, has_files in made.items() if has_files and path not in ignored]
         self._local.remove(new)
         if named := [path for path in new if not is_disposable(path)]:
-            self._tell(left_out(f"new files created by the check ({_some(named)})"))
+            self._tell(left_out(f"new files created by the check ({names_of(named)})"))
 
     async def _run(self, command: str, wrapper: tuple[str, ...] = ()) -> Check:
         tail = bytearray()
@@ -450,10 +452,6 @@ def failure(what: str, command: str, outcome: Check) -> str:
     )
 
 
-def _some(paths: Iterable[bytes]) -> str:
-    return some(list(map(shown, sorted(paths))))
-
-
 def _kinds(paths: Collection[bytes]) -> str:
     """Format `paths` for a message. If several paths have the same file name, only the shallowest is shown.
 
@@ -461,7 +459,7 @@ def _kinds(paths: Collection[bytes]) -> str:
     """
     topmost = {os.path.basename(path): path for path in sorted(paths, key=lambda path: -path.count(b"/"))}
     others = len(paths) - len(topmost)
-    return _some(topmost.values()) + f" ({others:,} more with these names)" * bool(others)
+    return names_of(topmost.values()) + f" ({others:,} more with these names)" * bool(others)
 
 
 def _named(paths: Sequence[bytes]) -> tuple[str, ...]:

@@ -7,11 +7,9 @@ from functools import cache
 from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.common.manifest import Kind
 from zenmesh.files.git import git
-from zenmesh.files.git.commits import MODES
+from zenmesh.files.git.commits import KINDS
 from zenmesh.files.git.rules import under
 from zenmesh.files.trees.blobs import Blob, Edit
-
-_KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 class CommitFiles:
@@ -32,7 +30,7 @@ class CommitFiles:
         if not size.isdigit():
             return Blob.of(Kind.FILE, name)
         read = cache(lambda: [self._repository.run("cat-file", "blob", name.decode())])
-        return Blob(_KINDS.get(mode, Kind.FILE), int(size), read)
+        return Blob(KINDS.get(mode, Kind.FILE), int(size), read)
 
     def below(self, path: bytes) -> list[bytes]:
         return [] if path in self._rows else under([path], self._rows)

@@ -33,7 +33,7 @@ from zenmesh.common.manifest import (
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.stat_cache import ends_section
 from zenmesh.files.git import git
-from zenmesh.files.git.commits import SENT, Sent, write_files
+from zenmesh.files.git.commits import KINDS, SENT, Sent, write_files
 from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.git.rules import IgnoreFile, Rules, under, validate_ignore_file
@@ -43,7 +43,6 @@ from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import IGNORE_FILE, in_git, parents, plain_target
 from zenmesh.files.trees.store import Chunks
 
-_KINDS = {b"100755": Kind.PROGRAM, b"120000": Kind.LINK}
 _SUBMODULE = b"160000"
 
 
@@ -139,7 +138,7 @@ def _select(
         elif not size.isdigit():
             raise DirectoryError(f"the contents of {shown(path)} are missing from the repository {repository.top}")
         elif not in_git(path):
-            files[path] = Row(path, _KINDS.get(mode, Kind.FILE), name, int(size))
+            files[path] = Row(path, KINDS.get(mode, Kind.FILE), name, int(size))
     top = os.path.realpath(repository.top)
     withheld += under((os.fsencode(os.path.relpath(os.path.realpath(path), top)) for path in hidden), files)
     excluded = {path for one in {commit, base} for path in filter(exclusion_in(repository, one), files)}

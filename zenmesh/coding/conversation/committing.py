@@ -17,8 +17,7 @@ from zenmesh.coding.handover.masking import without_places
 from zenmesh.common.text import clean, counted
 from zenmesh.files import Branch
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of
-from zenmesh.files.trees.errors import some
+from zenmesh.files.trees.errors import names_of, some
 
 _FOR_THE_AGENT = "My git hooks rejected the commit. Fix the cause without changing the hooks. Their output:"
 

@@ -27,7 +27,7 @@ from zenmesh.files.borrower.unchecked import OWN_VERSION, differing_on_disk, tel
 from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
-from zenmesh.files.git.building import CommitFilter, Step, names_of
+from zenmesh.files.git.building import CommitFilter, Step
 from zenmesh.files.git.commit_writer import CommitWriter, Entries, plain_message, subject_of, why_git_refuses
 from zenmesh.files.git.commits import BASE, Commit, Work, digest_of
 from zenmesh.files.git.inert import quoted
@@ -36,7 +36,7 @@ from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import versions_in
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.caches import is_cache
-from zenmesh.files.trees.errors import DirectoryError, Tell, some
+from zenmesh.files.trees.errors import DirectoryError, Tell, names_of, some
 from zenmesh.files.trees.store import Chunks
 
 REST = "rest"  # the step for what the agent left uncommitted

@@ -27,10 +27,9 @@ from zenmesh.files.borrower.switching import branch_text, switch_since
 from zenmesh.files.borrower.unchecked import tell_unchecked_on_disk
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of
 from zenmesh.files.git.returned import may_have_edits
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, as_directory_error, left_out
+from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, as_directory_error, left_out, names_of
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 

@@ -24,7 +24,7 @@ from zenmesh.files.git.encrypted import KEYS
 from zenmesh.files.git.ignoring import Ignores, read_gitignore
 from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
 from zenmesh.files.trees.disk import UNREADABLE, Found, opened, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, names_of, some
 from zenmesh.files.trees.memo import is_remembering, remembering
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
@@ -245,7 +245,7 @@ class _WholeDirectory:
                 ignored.add(ignored_as)
             elif has_secret(found):
                 secrets.add(path)
-        if kinds := [f"files that {kind} ({_named(paths)})" for kind, paths in undecided.items() if paths]:
+        if kinds := [f"files that {kind} ({names_of(paths)})" for kind, paths in undecided.items() if paths]:
             raise DirectoryError(
                 Coded(
                     Code.POSSIBLE_SECRET,
@@ -322,7 +322,3 @@ def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:
     parts, others = path.split(b"/"), other.split(b"/")
     depth = next(depth for depth in range(len(parts)) if parts[depth] != others[depth]) + 1
     return b"/".join(parts[:depth]), b"/".join(others[:depth])
-
-
-def _named(paths: Collection[bytes]) -> str:
-    return some([shown(path) for path in sorted(paths)])

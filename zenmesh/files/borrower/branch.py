@@ -29,7 +29,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.branch_names import check_name
-from zenmesh.files.git.building import CommitFilter, Step, build, lines_of, names_of, summary_of
+from zenmesh.files.git.building import CommitFilter, Step, build, lines_of, summary_of
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.git.commits import BASE, OF_A_STEP, Commit, GitData, Work
 from zenmesh.files.git.hooks import changed_program
@@ -38,7 +38,7 @@ from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.versions import changed_between, versions_in, with_lost_lines
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, names_of, some
 from zenmesh.files.trees.store import Chunks
 
 # These commit messages are recognized in users' repositories, so they must not change.

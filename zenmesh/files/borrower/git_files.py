@@ -10,10 +10,9 @@ from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower.branch_files import Changes
 from zenmesh.files.git import git
 from zenmesh.files.git.commit_writer import CommitWriter
-from zenmesh.files.git.commits import MODES
+from zenmesh.files.git.commits import KINDS
 from zenmesh.files.trees.blobs import Blob
 
-_KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 _CRLF, _LF = b"\r\n", b"\n"
 
 
@@ -31,7 +30,7 @@ class GitFiles:
         modes = self._writer.modes_in(tree) if paths else {}
 
         def read(path: bytes) -> Blob | None:
-            if (kind := _KINDS.get(modes.get(path, b""))) is None:
+            if (kind := KINDS.get(modes.get(path, b""))) is None:
                 return None
             name = f"{tree}:./{os.fsdecode(path)}"
             if kind is Kind.LINK:

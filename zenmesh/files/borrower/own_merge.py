@@ -15,11 +15,10 @@ from pathlib import Path
 from zenmesh.files.borrower.switching import unfinished_command
 from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of
 from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.commit_writer import CommitWriter, missing_identity, plain_message
 from zenmesh.files.git.versions import changed_between
-from zenmesh.files.trees.errors import DirectoryError
+from zenmesh.files.trees.errors import DirectoryError, names_of
 
 _OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash", "--no-overwrite-ignore"
 

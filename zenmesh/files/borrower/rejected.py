@@ -16,9 +16,8 @@ from zenmesh.files.borrower.merging import Merge, Overlay, Writes
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.base_tree import BaseTree
-from zenmesh.files.git.building import names_of
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
+from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell, names_of
 
 
 class RejectedEdits:

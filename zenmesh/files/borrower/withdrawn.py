@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from zenmesh.common.manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation, place_of
@@ -13,7 +13,7 @@ from zenmesh.files.borrower.history import paths_in_history
 from zenmesh.files.git.commits import GitData
 from zenmesh.files.git.rules import Refusal
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.trees.errors import DirectoryError, as_directory_error, some
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error, names_of
 from zenmesh.files.trees.store import Chunks
 
 
@@ -44,4 +44,4 @@ def newly_excluded_files(sent: bytes, store: Chunks) -> str:
         record = GitData(sent, store).sent()
         if survey is not None and record is not None and record.history is not None and rules.has_exclusions:
             found.update(filter(rules.exclusion(), paths_in_history(survey.place, record.head)))
-    return some([shown(path) for path in sorted(found)])
+    return names_of(found)

@@ -15,7 +15,7 @@ from zenmesh.common.text import counted
 from zenmesh.files.git.commit_writer import CommitWriter, Entries, subject_of
 from zenmesh.files.git.commits import BASE
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import Tell, some
+from zenmesh.files.trees.errors import Tell, names_of
 
 MAX_COMPARED = 8 * MIB  # a larger file counts as one line
 
@@ -117,7 +117,3 @@ def summary_of(paths: Collection[bytes]) -> str:
     return subject_of(
         " and ".join([f"Update {first}", *([counted(len(others), "more file")] if others[1:] else others)])
     )
-
-
-def names_of(paths: Iterable[bytes]) -> str:
-    return some(list(map(shown, sorted(paths))))

@@ -51,7 +51,7 @@ FILE_NAME = re.compile(r"(sent|work)\.json|(blob|base)-[0-9a-f]{1,64}|pack-[0-9a
 
 Mode = Literal["100644", "100755", "120000", "000000"]  # the last one means deleted
 MODES: dict[Kind, Mode] = {Kind.FILE: "100644", Kind.PROGRAM: "100755", Kind.LINK: "120000"}
-_KINDS = {mode: kind for kind, mode in MODES.items()}
+KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 Id = Annotated[str, Meta(pattern=r"\A(base|[0-9a-f]{40})\Z")]
 Latin1 = Annotated[str, Meta(pattern=r"\A[\x00-\xff]*\Z")]
@@ -194,11 +194,11 @@ class GitData:
 
     def blob(self, version: Version) -> Blob | None:
         """Return the file or symlink that `version` refers to, or None if it is a deletion."""
-        if version.mode not in _KINDS:
+        if (kind := KINDS.get(version.mode.encode())) is None:
             return None
         if (entry := self.entries.get(version.file)) is None:
             raise ManifestError(f"the contents of {shown(version.path)} are missing")
-        return Blob(_KINDS[version.mode], entry.size, lambda: self.contents.of(entry))
+        return Blob(kind, entry.size, lambda: self.contents.of(entry))
 
     def _record(self, name: str, kind: type[RecordT]) -> RecordT | None:
         if (entry := self.entries.get(name)) is None:

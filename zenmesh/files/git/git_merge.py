@@ -18,6 +18,7 @@ from subprocess import CompletedProcess
 
 from zenmesh.common.manifest import MIB, Checkout, Kind
 from zenmesh.files.git import git
+from zenmesh.files.git.commits import KINDS
 from zenmesh.files.git.git_writer import GitWriter
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.disk import CREATE, opened, parent_of, write_pieces
@@ -27,7 +28,6 @@ MAX_MERGE = 64 * MIB  # larger files are not merged line by line
 
 Files = Mapping[bytes, Blob]
 
-_KINDS = {b"100644": Kind.FILE, b"100755": Kind.PROGRAM, b"120000": Kind.LINK}
 _NO_MERGE_TREE = 129  # git's exit code for a usage error
 _SETTINGS = "-c", "core.symlinks=false", "-c", "core.fileMode=false"
 _Object = tuple[bytes, bytes]  # a mode and an id
@@ -189,14 +189,14 @@ class _Scratch:
 
     def _load(self, objects: Iterable[_Object]) -> None:
         """Read the blobs that git has created."""
-        if names := list({name for mode, name in objects if mode in _KINDS} - self._blobs.keys()):
+        if names := list({name for mode, name in objects if mode in KINDS} - self._blobs.keys()):
             output = io.BytesIO(self._run("cat-file", "--batch", stdin=b"\n".join([*names, b""])).stdout)
             for name in names:
                 self._blobs[name] = Blob.of(Kind.FILE, output.read(int(output.readline().split()[2])))
                 output.readline()
 
     def _blob(self, one: _Object | None) -> Blob | None:
-        return replace(self._blobs[one[1]], kind=_KINDS[one[0]], mode=None) if one and one[0] in _KINDS else None
+        return replace(self._blobs[one[1]], kind=KINDS[one[0]], mode=None) if one and one[0] in KINDS else None
 
     def _run(self, *arguments: str, stdin: bytes = b"", codes: Container[int] = (0,)) -> CompletedProcess[bytes]:
         return git.run(self._place, *_SETTINGS, *arguments, stdin=stdin, codes=codes, scratch=True, size=self._size)

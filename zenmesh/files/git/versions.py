@@ -10,12 +10,10 @@ from pathlib import Path
 from zenmesh.common.manifest import Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.building import lines_of
-from zenmesh.files.git.commits import MODES
+from zenmesh.files.git.commits import KINDS
 from zenmesh.files.trees.blobs import Blob
 
 PATHS_A_CALL = 100
-
-_KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes, Blob]:
@@ -29,8 +27,8 @@ def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes,
         for row in git.names(git.run(place, "ls-tree", "-l", "-z", tree, "--", *names).stdout):
             about, _, path = row.partition(b"\t")
             mode, _, name, size = about.split()
-            if mode in _KINDS:
-                found[path] = blob(_KINDS[mode], size, name)
+            if mode in KINDS:
+                found[path] = blob(KINDS[mode], size, name)
     return found
 
 

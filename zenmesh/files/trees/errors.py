@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -79,6 +79,11 @@ def left_out(what: str, advice: str = "") -> Coded:
 def some(names: list[str]) -> str:
     """Join the first few names, followed by a count of the rest."""
     return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED:,} more" if len(names) > NAMED else "")
+
+
+def names_of(paths: Iterable[bytes]) -> str:
+    """Join the first few paths in sorted order, made safe to print."""
+    return some(list(map(shown, sorted(paths))))
 
 
 @contextmanager

@@ -24,11 +24,10 @@ from zenmesh.files.borrower.own_merge import merge_heads, merged_paths, merged_t
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import unfinished_command
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of
 from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.commit_writer import missing_identity
 from zenmesh.files.git.versions import changed_between
-from zenmesh.files.trees.errors import DirectoryError, as_directory_error
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error, names_of
 
 _SWITCH = "switch", "--quiet", "--no-recurse-submodules", "--no-overwrite-ignore"
 _REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash", "--no-autosquash", "--rebase-merges"

@@ -15,10 +15,9 @@ from zenmesh.coding.conversation.pulls.pushing import Push
 from zenmesh.coding.conversation.pulls.work import Work
 from zenmesh.common.text import clean, counted, shortened
 from zenmesh.files.borrower.secret_files import looks_secret
-from zenmesh.files.git.building import names_of
 from zenmesh.files.git.inert import inert
 from zenmesh.files.git.versions import with_lost_lines
-from zenmesh.files.trees.errors import some
+from zenmesh.files.trees.errors import names_of, some
 
 _SUBJECT = 60  # characters
 _CI = re.compile(

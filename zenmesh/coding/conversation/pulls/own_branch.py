@@ -31,12 +31,12 @@ from zenmesh.files.borrower.switching import uncommitted
 from zenmesh.files.borrower.unchecked import differing_on_disk, tell_unchecked
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
-from zenmesh.files.git.building import lines_of, names_of
+from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import changed_between, versions_in
 from zenmesh.files.trees.blobs import Edits
-from zenmesh.files.trees.errors import as_directory_error
+from zenmesh.files.trees.errors import as_directory_error, names_of
 
 
 class OwnBranch:

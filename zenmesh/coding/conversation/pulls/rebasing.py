@@ -31,13 +31,13 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.borrower.branch import LEFT
 from zenmesh.files.borrower.merging import Fork, Merge
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of, summary_of
+from zenmesh.files.git.building import summary_of
 from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.diffing import renames_in
 from zenmesh.files.git.inert import inert
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import as_directory_error
+from zenmesh.files.trees.errors import as_directory_error, names_of
 
 _SEARCHED = 50  # how many commits of the work are tried as the end of a merged pull request
 _PEOPLE = {

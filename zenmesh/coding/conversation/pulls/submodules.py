@@ -15,10 +15,10 @@ from zenmesh.coding.conversation.pulls.programs import Programs
 from zenmesh.common.manifest import shown
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
-from zenmesh.files.git.building import names_of
 from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.hooks import changed_program
 from zenmesh.files.git.versions import changed_between
+from zenmesh.files.trees.errors import names_of
 
 _FETCH = "fetch", "--quiet", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules"
 
