@@ -139,6 +139,15 @@ class Editor:
                 self.change_call(call, "failed")
         return call, chosen
 
+    async def choose(
+        self, title: str, kind: str, allow: Sequence[str], reject: str, content: Sequence[Content] = ()
+    ) -> int | None:
+        """Like `permission`, for a question whose call is complete once the user has answered."""
+        call, chosen = await self.permission(title, kind, allow, reject, content)
+        if chosen is not None:
+            self.change_call(call, "completed")
+        return chosen
+
     async def form(self, message: str, properties: Mapping[str, object]) -> Mapping[str, object] | None:
         """Show a form and return its values, or None if the user dismissed it. Raises RequestError or ValueError."""
         await self.flush()

@@ -99,10 +99,7 @@ def _embed(
 
 async def _may_send(editor: Editor, path: Path) -> bool:
     title = f"Send {path} to the lender? It is not among the files sent with the repository"
-    call, chosen = await editor.permission(title, "other", ["Send"], "Don't send")
-    if chosen is not None:
-        editor.change_call(call, "completed")
-    return chosen is not None
+    return await editor.choose(title, "other", ["Send"], "Don't send") is not None
 
 
 def _sends(block: object, path: Path) -> bool:

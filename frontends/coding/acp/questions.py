@@ -55,10 +55,7 @@ async def _consents(editor: Editor, question: str, words: str) -> bool:
         with suppress(acp.RequestError, ValueError):
             values = await editor.form(question, {"allow": {"type": "string", "title": "Allow", "oneOf": choices}})
             return (values or {}).get("allow") == "yes"
-    call, chosen = await editor.permission(question, "other", ["Yes"], "No", [text_content(words)])
-    if chosen is not None:
-        editor.change_call(call, "completed")
-    return chosen is not None
+    return await editor.choose(question, "other", ["Yes"], "No", [text_content(words)]) is not None
 
 
 async def _plan_form(editor: Editor) -> Answer:
@@ -73,11 +70,8 @@ async def _plan_form(editor: Editor) -> Answer:
 
 
 async def _plan_permission(editor: Editor) -> Answer:
-    call, chosen = await editor.permission("Carry out this plan?", "switch_mode", ["Approve"], "Keep planning")
-    if chosen is None:
-        return {"approve": False}
-    editor.change_call(call, "completed")
-    return {"approve": True}
+    chosen = await editor.choose("Carry out this plan?", "switch_mode", ["Approve"], "Keep planning")
+    return {"approve": chosen is not None}
 
 
 async def _question_form(editor: Editor, event: TaskEvent) -> Answer:
@@ -113,10 +107,9 @@ async def _question_permissions(editor: Editor, event: TaskEvent) -> Answer:
     for part in event["fields"]:
         if not (labels := [one["label"] for one in part["options"]]) or not editor.has_labels:
             break
-        call, chosen = await editor.permission(part["text"] or event["text"], "other", labels, "Type an answer")
+        chosen = await editor.choose(part["text"] or event["text"], "other", labels, "Type an answer")
         if chosen is None:
             break
-        editor.change_call(call, "completed")
         answers[part["name"]] = labels[chosen]
     if answers and len(answers) == len(event["fields"]):
         return {"answers": answers}

@@ -50,10 +50,7 @@ class EditorUser(User):
                 if await self.choose(f"{question}: {option}", [option]) is not None:
                     return index
             return None
-        call, chosen = await self._editor.permission(question, "execute", options, "Not now")
-        if chosen is not None:
-            self._editor.change_call(call, "completed")
-        return chosen
+        return await self._editor.choose(question, "execute", options, "Not now")
 
     async def edit(self, what: str, text: str) -> str:
         first, _, rest = text.partition("\n")

@@ -113,15 +113,7 @@ class Finder:
         return to
 
     def _current_branch(self) -> Destination:
-        to = Destination(
-            self._top,
-            self._owner,
-            self._current,
-            self._current,
-            self._options,
-            is_user_branch=True,
-            may_have_ended=True,
-        )
+        to = self._destination(self._current, self._options)
         _check_pushable(to, self._current)
         return to
 
@@ -138,7 +130,9 @@ class Finder:
         return self._named(f"{to.branch}-2") if to.ended else to  # this commit has already had a pull request
 
     def _named(self, name: str) -> Destination:
-        options = replace(self._options, branch=name)
+        return self._destination(name, replace(self._options, branch=name))
+
+    def _destination(self, name: str, options: PullRequestOptions) -> Destination:
         return Destination(
             self._top, self._owner, self._current, name, options, is_user_branch=True, may_have_ended=True
         )
