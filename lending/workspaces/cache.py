@@ -57,6 +57,7 @@ class Entry(ABC):
     """One directory in the cache. Each kind of entry is a subclass."""
 
     rank: ClassVar[int] = 0  # a lower rank has higher priority
+    kept_s: ClassVar[float]  # how long the entry is kept after its last use
 
     path: Path
     type: str  # the agent type of the entry's pool
@@ -69,10 +70,6 @@ class Entry(ABC):
     def owner(self) -> str:
         """Return the `RunTask.owner` of the run that created the entry, or "" if only its borrower is known."""
 
-    @abstractmethod
-    def kept_s(self) -> float:
-        """Return how long the entry is kept after its last use."""
-
     def limit(self) -> Limit:
         """Return the space limit that applies to this kind of entry."""
         return Limit(None)
@@ -82,7 +79,7 @@ class Entry(ABC):
         return self.lock.locked()
 
     def has_expired(self) -> bool:
-        return self.used <= time.time() - self.kept_s()
+        return self.used <= time.time() - self.kept_s
 
 
 Kind = TypeVar("Kind", bound=Entry)

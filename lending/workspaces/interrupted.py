@@ -21,7 +21,6 @@ from lending.workspaces.cache import Cache, Entry
 from lending.workspaces.trash import Trash
 from zenmesh.files.trees.disk import opened
 
-KEPT_S = 3600
 _DIGITS = 32  # an attempt's name begins with a digest of this length, and ends with its borrower
 
 
@@ -36,13 +35,12 @@ def attempt_name(order: RunTask, type_: str, version: str) -> str:
 
 
 class _Attempt(Entry):
+    kept_s = 3600
+
     def owner(self) -> str:
         with suppress(OSError):
             return (self.path / "owner").read_text()
         return ""
-
-    def kept_s(self) -> float:
-        return KEPT_S
 
 
 class Interrupted:

@@ -41,7 +41,6 @@ from wire.errors import ZenmeshError
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
-KEPT_S = 3600.0
 PATIENCE_S = 10.0  # the timeout for one chunk; with a slower transfer, writing the tree early gains nothing
 AWAITED_S = 0.5  # how long the background check waits if a task is about to take the tree and check it itself
 MAX_TREES = 8  # per pool
@@ -54,6 +53,7 @@ Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
 @dataclass(eq=False, kw_only=True)
 class _Tree(Entry):
     rank = 2
+    kept_s = 3600
 
     key: Key | None  # None once a task has taken it
     left_by: str
@@ -66,9 +66,6 @@ class _Tree(Entry):
 
     def owner(self) -> str:
         return self.left_by
-
-    def kept_s(self) -> float:
-        return KEPT_S
 
     def limit(self) -> Limit:
         return self.of_pool

@@ -75,11 +75,10 @@ class EntryInfo(msgspec.Struct):
 
 
 class _Workspace(Entry):
+    kept_s = CONVERSATION_S
+
     def owner(self) -> str:
         return (_read_about(self.path) or EntryInfo()).owner
-
-    def kept_s(self) -> float:
-        return CONVERSATION_S
 
     def limit(self) -> Limit:
         return Limit(self.path.parent, MAX_ENTRIES)

@@ -37,7 +37,7 @@ from lending.workspaces.recovery import LEFT, RUNNING
 from lending.workspaces.trash import Trash
 from zenmesh import files
 from zenmesh.files.git.ignoring import rule_for
-from zenmesh.files.lender.moving import move_into, move_out
+from zenmesh.files.lender.moving import move_into, move_out, rename
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.disk import is_small, opened, parent_of, stamp, write_pieces
 
@@ -140,7 +140,7 @@ class Workspace:
             make_accessible(there := self._next / directory.relative_to(self.top))
             for path in directory.iterdir():
                 self._trash.take(there / path.name)
-                _move(path, there / path.name)
+                rename(path, there / path.name)
             directory.rmdir()
         self._next.rename(self.top)
 
@@ -169,7 +169,7 @@ class Workspace:
         for directory in directories:
             if _is(stat.S_ISDIR, brought := self._arriving / self.role_of(directory)):
                 self._trash.take(directory)
-                _move(brought, directory)
+                rename(brought, directory)
 
     def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
         """Move the `ignored` paths from `task/` and the `installed` paths from `state/` into `kept/`."""
@@ -407,16 +407,3 @@ def make_accessible(directory: Path) -> None:
     else:
         directory.unlink(missing_ok=True)
         directory.mkdir(mode=_PRIVATE)
-
-
-def _move(path: Path, target: Path) -> None:
-    """Rename `path` to `target`.
-
-    A read-only directory is temporarily made writable, because renaming it updates its `..` entry.
-    """
-    mode = path.lstat().st_mode
-    if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
-        path.chmod(_PRIVATE)
-    path.rename(target)
-    if locked:
-        target.chmod(stat.S_IMODE(mode))

@@ -140,7 +140,7 @@ def _describe_answer(asked: Mapping[str, Any], offset: int) -> str:
         lines = [f"This answer is about {about}."]
         if asked.get("truncated"):
             lines.append("The answer was too long and is truncated. Ask a narrower question for the missing part.")
-        if id_ and "truncated" in asked:  # a node without this field does not support `project/wait` either
+        if id_:
             lines.append(f"To read it again or to read more, call wait_answer with the question ID {id_}.")
         return "\n".join([*lines, quoted(asked["text"], max(0, offset))])
     if asked["state"] != "waiting":

@@ -24,7 +24,7 @@ def move_out(source: Path, paths: Iterable[bytes], target: Path) -> None:
             with suppress(OSError), parent_of(old, path) as (here, name), parent_of(new, path, []) as (there, _):
                 if not (mode := os.fstat(here).st_mode) & stat.S_IWUSR:
                     os.fchmod(here, stat.S_IMODE(mode) | stat.S_IWUSR)
-                _rename(name, here, there)
+                rename(name, name, here, there)
 
 
 def move_into(source: Path, target: Path, *, replace: bool) -> None:
@@ -41,7 +41,7 @@ def move_into(source: Path, target: Path, *, replace: bool) -> None:
                     join(inner_old, inner_new, place / os.fsdecode(name), depth + 1)
             elif kinds[1] is None or replace:
                 remove(place / os.fsdecode(name))  # safe by path: no parent is a symlink
-                _rename(name, old, new)
+                rename(name, name, old, new)
 
     with opened(source) as old, opened(target) as new:
         join(old, new, target, 1)
@@ -62,15 +62,15 @@ def _unlocked(name: bytes, parent: int) -> AbstractContextManager[int]:
     return opened(name, parent)
 
 
-def _rename(name: bytes, old: int, new: int) -> None:
-    """Move `name` from the directory `old` to the directory `new`.
+def rename(source: Path | bytes, target: Path | bytes, old: int | None = None, new: int | None = None) -> None:
+    """Move `source` to `target`. They are relative to the directories `old` and `new`, if those are given.
 
     Moving a directory updates its `..` entry, which requires write permission. A read-only directory, such as those
     that Go creates, is therefore made writable during the move.
     """
-    mode = os.lstat(name, dir_fd=old).st_mode
+    mode = os.lstat(source, dir_fd=old).st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
-        os.chmod(name, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=old)
-    os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)
+        os.chmod(source, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=old)
+    os.rename(source, target, src_dir_fd=old, dst_dir_fd=new)
     if locked:
-        os.chmod(name, stat.S_IMODE(mode), dir_fd=new)
+        os.chmod(target, stat.S_IMODE(mode), dir_fd=new)

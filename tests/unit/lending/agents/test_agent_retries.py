@@ -64,5 +64,5 @@ async def test_saved_work_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         for _ in range(2):
             await driver.script("crash")
         assert len(list(kept.iterdir())) == 1
-        monkeypatch.setattr(interrupted, "KEPT_S", 0)
+        monkeypatch.setattr(interrupted._Attempt, "kept_s", 0)
         await eventually(lambda: not list(kept.iterdir()))

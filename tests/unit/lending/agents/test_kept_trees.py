@@ -146,7 +146,7 @@ async def test_trees_are_removed_at_startup_and_on_expiry(tmp_path, monkeypatch)
     async with working(tmp_path, shell()) as driver:
         await turn(driver)
     assert kept(tmp_path)
-    monkeypatch.setattr(kept_trees, "KEPT_S", 0.05)
+    monkeypatch.setattr(kept_trees._Tree, "kept_s", 0.05)
     monkeypatch.setattr(cache, "LOOK_S", 0.01)
     async with working(tmp_path, shell()) as driver:
         await turn(driver)
