@@ -378,8 +378,8 @@ class ProjectSteps:
         made = _made(found, before)
         if visible := [path for path, has_files in made.items() if has_files]:
             self._tell(
-                f"the setup created {names_of(visible)}, which git does not ignore. Files created by the setup are not"
-                " included in the task's result"
+                f"the setup created {names_of(visible)}, which git does not ignore. Files created by the setup are"
+                " not included in the task's result"
             )
         hidden = {*visible, *(path for path in made if path + b"/.gitignore" in ignored)}
         space.ignore(sorted(hidden))

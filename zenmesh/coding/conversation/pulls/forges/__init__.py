@@ -13,7 +13,7 @@ import shlex
 
 from zenmesh.client.settings_file import FORGES
 from zenmesh.coding.conversation.pulls.forges.custom_command import CustomCommand
-from zenmesh.coding.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo
+from zenmesh.coding.conversation.pulls.forges.forge import Forge
 from zenmesh.coding.conversation.pulls.forges.github import GitHub
 from zenmesh.coding.conversation.pulls.forges.gitlab import GitLab
 from zenmesh.coding.conversation.pulls.programs import Programs
