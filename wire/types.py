@@ -7,7 +7,8 @@ The message catalogue shows users each type under its enum name.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from enum import IntEnum, StrEnum
+from enum import IntEnum, StrEnum, unique
+from typing import Self
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -28,132 +29,161 @@ class Channel(StrEnum):
     GOSSIP = "gossip"
 
 
-class MessageType(IntEnum):
-    """Type codes of messages in frames and in gossip."""
+@dataclass(frozen=True, slots=True)
+class Spec:
+    """One row of the registry: a message type's allowed channels, payload size limit in bytes, and signer."""
 
-    HELLO = 1
-    HEARTBEAT = 2
-    DISCOVERY = 3
-    BATCH = 4
-    FORK = 5
-    PING = 6
-    PONG = 7
-    CHAIN_REQUEST = 8
-    CHAIN_BLOCKS = 9
-    JOIN_FORWARD = 10
-    JOIN_OUTCOME = 11
-    TX_SUBMIT = 12
-    HELD = 13
-    REFUSAL = 14
-    SEEK = 15
-    SUPPORT = 16
-    REPORT_REQUEST = 17
-    REPORT = 18
-    REPORT_CHANGED = 19
-    RELAYS = 20
-    CLONED = 21
-    SYNC_HELLO = 32
-    SYNC_WANT = 33
-    SYNC_BATCHES = 34
-    SYNC_SNAPSHOT = 35
-    SYNC_ENTRIES = 36
-    SYNC_TREE_REQUEST = 37
-    SYNC_TREE = 38
-    SYNC_CREDIT = 39
-    SYNC_BYE = 40
-    SYNC_HEADER_REQUEST = 41
-    SYNC_HEADER = 42
-    JOIN_REQUEST = 48
-    JOIN_RESPONSE = 49
-    PAIR_REQUEST = 50
-    PAIR_RESPONSE = 51
-    FLEET_REQUEST = 52
-    FLEET_ANSWER = 53
-    PRE_PREPARE = 64
-    PREPARE = 65
-    COMMIT = 66
-    CERTIFICATE = 67
-    VIEW_CHANGE = 68
-    NEW_VIEW = 69
-    HEARD = 70
-    ACCUSE = 80
-    PROBE_REQUEST = 81
-    PROBE_REPORT = 82
-    PROBE_ALARM = 83
-    AGENT_OFFERS = 84
-    LEASE_REQUEST = 85
-    LEASE_GRANT = 86
-    LEASE_REFUSAL = 87
-    LEASE_RENEW = 88
-    LEASE_STATE = 89
-    LEASE_RELEASE = 90
-    BOOKING_REQUEST = 91
-    BOOKING_ANSWER = 92
-    BOOKINGS = 93
-    BOOKING_RELEASE = 94
-    STANDBY_REQUEST = 95
-    CHUNK_REQUEST = 96
-    CHUNK = 97
-    DELTA = 98
-    SCHEMA_REQUEST = 99
-    SCHEMA = 100
-    TASK = 112
-    TASK_PROGRESS = 113
-    TASK_RESULT = 114
-    TASK_ACK = 115
-    TASK_CANCEL = 116
-    EFFECT = 117
-    EFFECT_ANSWER = 118
-    MOVE_REQUEST = 120
-    MOVE_ANSWER = 121
-    MOVE_COPY = 122
-    MOVE_COPIED = 123
-    MOVE_HANDOFF = 124
-    MOVE_ACTIVE = 125
-    MOVE_ABORT = 126
-    TASK_OUTPUT = 128
-    OUTPUT_ACK = 129
-    TASK_CALL = 130
-    CALL_ANSWER = 131
-    TASK_MOVED = 132
-    MOVE_OFFERS = 133
-    TASK_STEER = 134
-    REVIEW_DECISION = 135
-    REVIEW_ACK = 136
-    DELETE_COPIES = 137
-    COPIES_DELETED = 138
-    WORK_COPY = 140
-    WORK_COPIED = 141
-    BACKUP_LAG = 142
-    BACKUP_LAG_ACK = 143
-    STREAM_PARTS = 145
-    STREAM_ACKS = 146
-    REQUEST_REPORT = 150
-    REQUEST_ACK = 151
-    REQUEST_CANCEL = 152
-    STEP = 160
-    STEP_ANSWER = 161
-    STEP_PART = 162
-    HOSTED_REQUEST = 165
-    HOSTED_REPORT = 166
-    LOG_WANTED = 170
-    LOG_PREPARE = 171
-    LOG_PROMISE = 172
-    LOG_FETCH = 173
-    LOG_ENTRIES = 174
-    LOG_APPEND = 175
-    LOG_ACK = 176
-    LOG_SURVEY = 178
-    LOG_REPORT = 179
-    FLEET_HOST = 180
-    FROM_FLEET = 181
-    TO_FLEET = 182
-    PROGRESS_COPIED = 183
-    ARCHIVE_REQUEST = 184
-    ARCHIVE_PAGE = 185
-    SHARED_CALL = 190
-    SHARED_REPLY = 191
-    FLEET_BUNDLE = 192
+    channels: tuple[Channel, ...]
+    limit: int
+    signer: str
+    stranger: bool = False  # also accepted from non-members
+    work: bool = False  # counted against the higher rate limit for leases and tasks, so it has no signature to check
+
+
+MAX_BUNDLED = 16  # messages in one FLEET_BUNDLE, which a node handles without interruption
+
+_LINK = "nobody: the authenticated link"
+_SECRET = "the fleet's shared secret, bound to this connection"
+
+
+@unique
+class MessageType(IntEnum):
+    """The types of messages in frames and in gossip. A type's value is its code."""
+
+    _value_: int
+    spec: Spec
+
+    def __new__(cls, code: int, *spec: Spec) -> Self:  # a lookup, `MessageType(code)`, has no spec
+        kind = int.__new__(cls, code)
+        kind._value_, (kind.spec,) = code, spec
+        return kind
+
+    HELLO = 1, Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True)
+    HEARTBEAT = 2, Spec((Channel.GOSSIP, Channel.MESH), 4 * KIB, "queen key")
+    DISCOVERY = 3, Spec((Channel.GOSSIP, Channel.MESH), 16 * KIB, "queen key")
+    BATCH = 4, Spec((Channel.GOSSIP, Channel.MESH), BATCH_LIMIT, "the author's queen key for that term")
+    FORK = 5, Spec((Channel.GOSSIP, Channel.MESH, Channel.SYNC), 4 * KIB, "queen key, twice")
+    PING = 6, Spec((Channel.PRIORITY,), 128, _LINK)
+    PONG = 7, Spec((Channel.PRIORITY,), 128, _LINK)
+    CHAIN_REQUEST = 8, Spec((Channel.MESH,), 128, _LINK, stranger=True)
+    CHAIN_BLOCKS = 9, Spec((Channel.MESH,), 3 * MIB + 128 * KIB, "validators", stranger=True)
+    JOIN_FORWARD = 10, Spec((Channel.MESH,), 64 * KIB, "ticket key and root key")
+    JOIN_OUTCOME = 11, Spec((Channel.MESH,), 64 * KIB, "the creator's authenticated connection")
+    TX_SUBMIT = 12, Spec((Channel.MESH,), 64 * KIB, "as the transaction says", stranger=True)
+    HELD = 13, Spec((Channel.MESH,), 64 * KIB, _LINK)
+    REFUSAL = 14, Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True)
+    SEEK = 15, Spec((Channel.MESH,), 4 * KIB, _LINK)
+    SUPPORT = 16, Spec((Channel.MESH,), 1 * KIB, "queen key")
+    REPORT_REQUEST = 17, Spec((Channel.MESH,), 128, _LINK)
+    REPORT = 18, Spec((Channel.MESH,), 128 * KIB, _LINK)
+    REPORT_CHANGED = 19, Spec((Channel.MESH,), 128, _LINK)
+    RELAYS = 20, Spec((Channel.MESH,), 16 * KIB, _LINK)
+    CLONED = 21, Spec((Channel.MESH,), 4 * KIB, _LINK)
+    SYNC_HELLO = 32, Spec((Channel.SYNC,), 1 * MIB, _LINK)
+    SYNC_WANT = 33, Spec((Channel.SYNC,), 1 * MIB, _LINK)
+    SYNC_BATCHES = 34, Spec((Channel.SYNC,), 640 * KIB, "each author's queen key for that term")
+    SYNC_SNAPSHOT = 35, Spec((Channel.SYNC,), 4 * KIB, "the author's queen key for that term")
+    SYNC_ENTRIES = 36, Spec((Channel.SYNC,), 640 * KIB, "the state root in the signed log head")
+    SYNC_TREE_REQUEST = 37, Spec((Channel.SYNC,), 64 * KIB, _LINK)
+    SYNC_TREE = 38, Spec((Channel.SYNC,), 640 * KIB, "the state root in the signed log head")
+    SYNC_CREDIT = 39, Spec((Channel.SYNC,), 128, _LINK)
+    SYNC_BYE = 40, Spec((Channel.SYNC,), 1 * KIB, _LINK)
+    SYNC_HEADER_REQUEST = 41, Spec((Channel.SYNC,), 1 * KIB, _LINK)
+    SYNC_HEADER = 42, Spec((Channel.SYNC,), 4 * KIB, "the author's queen key for that term")
+    JOIN_REQUEST = 48, Spec((Channel.JOIN,), 60 * KIB, "ticket key and root key", stranger=True)
+    JOIN_RESPONSE = 49, Spec((Channel.JOIN,), 60 * KIB, _LINK, stranger=True)
+    PAIR_REQUEST = 50, Spec((Channel.JOIN,), 1 * KIB, _LINK, stranger=True)
+    PAIR_RESPONSE = 51, Spec((Channel.JOIN,), 32 * KIB, _LINK, stranger=True)
+    FLEET_REQUEST = 52, Spec((Channel.PRIORITY,), 96 * KIB, _SECRET, stranger=True)
+    FLEET_ANSWER = 53, Spec((Channel.PRIORITY,), 128 * KIB, _SECRET, stranger=True)
+    PRE_PREPARE = 64, Spec((Channel.PRIORITY,), 1 * MIB + 4 * KIB, "the leader's queen key")
+    PREPARE = 65, Spec((Channel.PRIORITY,), 1 * KIB, "the voter's queen key")
+    COMMIT = 66, Spec((Channel.PRIORITY,), 1 * KIB, "the voter's queen key")
+    CERTIFICATE = 67, Spec((Channel.PRIORITY,), 80 * KIB, "queen keys of a quorum")
+    VIEW_CHANGE = 68, Spec((Channel.PRIORITY,), 1 * MIB + 80 * KIB, "the voter's queen key")
+    NEW_VIEW = 69, Spec((Channel.PRIORITY,), 3 * MIB, "the leader's queen key")
+    HEARD = 70, Spec((Channel.PRIORITY,), 40 * KIB, "the receiver's queen key, which signed each statement")
+    ACCUSE = 80, Spec((Channel.GOSSIP, Channel.MESH, Channel.PRIORITY), 1 * KIB, "the accuser's queen key")
+    PROBE_REQUEST = 81, Spec((Channel.PRIORITY,), 128, _LINK)
+    PROBE_REPORT = 82, Spec((Channel.PRIORITY,), 128, _LINK)
+    PROBE_ALARM = 83, Spec((Channel.PRIORITY,), 128, _LINK)
+    AGENT_OFFERS = 84, Spec((Channel.MESH,), 64 * KIB, _LINK, work=True)
+    LEASE_REQUEST = 85, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    LEASE_GRANT = 86, Spec((Channel.MESH,), 64 * KIB, _LINK, work=True)
+    LEASE_REFUSAL = 87, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    LEASE_RENEW = 88, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    LEASE_STATE = 89, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    LEASE_RELEASE = 90, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    BOOKING_REQUEST = 91, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    BOOKING_ANSWER = 92, Spec((Channel.MESH,), 4 * KIB, _LINK, work=True)
+    BOOKINGS = 93, Spec((Channel.MESH,), 36 * KIB, _LINK, work=True)
+    BOOKING_RELEASE = 94, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    STANDBY_REQUEST = 95, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    CHUNK_REQUEST = 96, Spec((Channel.MESH,), 4 * KIB, _LINK)
+    CHUNK = 97, Spec((Channel.BULK,), 1 * MIB + 128, "its hash")
+    DELTA = 98, Spec((Channel.BULK,), 1 * MIB + 64 * KIB, "the hash of each chunk")
+    SCHEMA_REQUEST = 99, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    SCHEMA = 100, Spec((Channel.MESH,), 65 * KIB, _LINK, work=True)
+    TASK = 112, Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True)
+    TASK_PROGRESS = 113, Spec((Channel.MESH,), 4 * KIB, _LINK, work=True)
+    TASK_RESULT = 114, Spec((Channel.MESH,), 2 * MIB + 128 * KIB, _LINK, work=True)
+    TASK_ACK = 115, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    TASK_CANCEL = 116, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    EFFECT = 117, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    EFFECT_ANSWER = 118, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_REQUEST = 120, Spec((Channel.MESH,), 1 * MIB + 8 * KIB, _LINK)
+    MOVE_ANSWER = 121, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_COPY = 122, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_COPIED = 123, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_HANDOFF = 124, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_ACTIVE = 125, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    MOVE_ABORT = 126, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    TASK_OUTPUT = 128, Spec((Channel.MESH,), 1 * MIB, _LINK, work=True)
+    OUTPUT_ACK = 129, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    STREAM_PARTS = 145, Spec((Channel.MESH,), 1 * MIB, _LINK, work=True)
+    STREAM_ACKS = 146, Spec((Channel.MESH,), 128 * KIB, _LINK, work=True)
+    TASK_CALL = 130, Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True)
+    CALL_ANSWER = 131, Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True)
+    STEP = 160, Spec((Channel.MESH,), 2 * MIB + 464 * KIB, _LINK, work=True)
+    STEP_ANSWER = 161, Spec((Channel.MESH,), 1 * MIB + 136 * KIB, _LINK, work=True)
+    STEP_PART = 162, Spec((Channel.MESH,), 260 * KIB, _LINK, work=True)
+    HOSTED_REQUEST = 165, Spec((Channel.MESH,), 1 * MIB + 7 * KIB, _LINK, work=True)
+    HOSTED_REPORT = 166, Spec((Channel.MESH,), 2 * MIB + 192 * KIB, _LINK, work=True)
+    LOG_WANTED = 170, Spec((Channel.MESH,), 128, _SECRET, work=True)
+    LOG_PREPARE = 171, Spec((Channel.MESH,), 128, _SECRET, work=True)
+    LOG_PROMISE = 172, Spec((Channel.MESH,), 36 * KIB, _SECRET, work=True)
+    LOG_FETCH = 173, Spec((Channel.MESH,), 128, _SECRET, work=True)
+    LOG_ENTRIES = 174, Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True)
+    LOG_APPEND = 175, Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True)
+    LOG_ACK = 176, Spec((Channel.MESH,), 20 * KIB, _SECRET, work=True)
+    LOG_SURVEY = 178, Spec((Channel.MESH,), 128, _SECRET, work=True)
+    LOG_REPORT = 179, Spec((Channel.MESH,), 3 * MIB + 128 * KIB, _SECRET, work=True)
+    FLEET_HOST = 180, Spec((Channel.MESH,), 129 * KIB, _LINK, work=True)
+    FROM_FLEET = 181, Spec((Channel.MESH,), 1 * MIB + 140 * KIB, _LINK, work=True)
+    TO_FLEET = 182, Spec((Channel.MESH,), 2 * MIB + 468 * KIB, _LINK, work=True)
+    PROGRESS_COPIED = 183, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    ARCHIVE_REQUEST = 184, Spec((Channel.MESH,), 1 * KIB, _LINK, work=True)
+    ARCHIVE_PAGE = 185, Spec((Channel.MESH,), 513 * KIB, _LINK, work=True)
+    SHARED_CALL = 190, Spec((Channel.MESH,), 2 * MIB, _SECRET, work=True)
+    SHARED_REPLY = 191, Spec((Channel.MESH,), 268 * KIB, _LINK, work=True)
+    FLEET_BUNDLE = 192, Spec((Channel.MESH,), 264 * KIB, _LINK, work=True)
+    TASK_MOVED = 132, Spec((Channel.MESH,), 4 * KIB, _LINK)
+    MOVE_OFFERS = 133, Spec((Channel.MESH,), 300 * KIB, _LINK, work=True)
+    TASK_STEER = 134, Spec((Channel.MESH,), 260 * KIB, _LINK, work=True)
+    REVIEW_DECISION = 135, Spec((Channel.MESH,), 72 * KIB, _LINK, work=True)
+    REVIEW_ACK = 136, Spec((Channel.MESH,), 4 * KIB, _LINK, work=True)
+    REQUEST_REPORT = 150, Spec((Channel.MESH,), 1 * MIB, _LINK, work=True)
+    REQUEST_ACK = 151, Spec((Channel.MESH,), 4 * KIB, _LINK, work=True)
+    REQUEST_CANCEL = 152, Spec((Channel.MESH,), 4 * KIB, _LINK, work=True)
+    DELETE_COPIES = 137, Spec((Channel.MESH,), 260 * KIB, _LINK, work=True)
+    COPIES_DELETED = 138, Spec((Channel.MESH,), 36 * KIB, _LINK, work=True)
+    WORK_COPY = 140, Spec((Channel.MESH,), 513 * KIB, _LINK, work=True)
+    WORK_COPIED = 141, Spec((Channel.MESH,), 68 * KIB, _LINK, work=True)
+    BACKUP_LAG = 142, Spec((Channel.MESH,), 48 * KIB, _LINK, work=True)
+    BACKUP_LAG_ACK = 143, Spec((Channel.MESH,), 48 * KIB, _LINK, work=True)
+
+
+REGISTRY = {kind: kind.spec for kind in MessageType}
 
 
 class ContentType(StrEnum):
@@ -183,146 +213,3 @@ class ContentType(StrEnum):
     HEARTBEAT = "application/zenmesh.heartbeat+cbor;v=1"
     DISCOVERY = "application/zenmesh.discovery+cbor;v=1"
     PERMIT = "application/zenmesh.permit+cbor;v=1"
-
-
-@dataclass(frozen=True, slots=True)
-class Spec:
-    """One row of the registry: a message type's allowed channels, payload size limit in bytes, and signer."""
-
-    channels: tuple[Channel, ...]
-    limit: int
-    signer: str
-    stranger: bool = False  # also accepted from non-members
-    work: bool = False  # counted against the higher rate limit for leases and tasks, so it has no signature to check
-
-
-MAX_BUNDLED = 16  # messages in one FLEET_BUNDLE, which a node handles without interruption
-
-_LINK = "nobody: the authenticated link"
-_SECRET = "the fleet's shared secret, bound to this connection"
-
-REGISTRY: dict[MessageType, Spec] = {
-    MessageType.HELLO: Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True),
-    MessageType.HEARTBEAT: Spec((Channel.GOSSIP, Channel.MESH), 4 * KIB, "queen key"),
-    MessageType.DISCOVERY: Spec((Channel.GOSSIP, Channel.MESH), 16 * KIB, "queen key"),
-    MessageType.BATCH: Spec((Channel.GOSSIP, Channel.MESH), BATCH_LIMIT, "the author's queen key for that term"),
-    MessageType.FORK: Spec((Channel.GOSSIP, Channel.MESH, Channel.SYNC), 4 * KIB, "queen key, twice"),
-    MessageType.PING: Spec((Channel.PRIORITY,), 128, _LINK),
-    MessageType.PONG: Spec((Channel.PRIORITY,), 128, _LINK),
-    MessageType.CHAIN_REQUEST: Spec((Channel.MESH,), 128, _LINK, stranger=True),
-    MessageType.CHAIN_BLOCKS: Spec((Channel.MESH,), 3 * MIB + 128 * KIB, "validators", stranger=True),
-    MessageType.JOIN_FORWARD: Spec((Channel.MESH,), 64 * KIB, "ticket key and root key"),
-    MessageType.JOIN_OUTCOME: Spec((Channel.MESH,), 64 * KIB, "the creator's authenticated connection"),
-    MessageType.TX_SUBMIT: Spec((Channel.MESH,), 64 * KIB, "as the transaction says", stranger=True),
-    MessageType.HELD: Spec((Channel.MESH,), 64 * KIB, _LINK),
-    MessageType.REFUSAL: Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True),
-    MessageType.SEEK: Spec((Channel.MESH,), 4 * KIB, _LINK),
-    MessageType.SUPPORT: Spec((Channel.MESH,), 1 * KIB, "queen key"),
-    MessageType.REPORT_REQUEST: Spec((Channel.MESH,), 128, _LINK),
-    MessageType.REPORT: Spec((Channel.MESH,), 128 * KIB, _LINK),
-    MessageType.REPORT_CHANGED: Spec((Channel.MESH,), 128, _LINK),
-    MessageType.RELAYS: Spec((Channel.MESH,), 16 * KIB, _LINK),
-    MessageType.CLONED: Spec((Channel.MESH,), 4 * KIB, _LINK),
-    MessageType.SYNC_HELLO: Spec((Channel.SYNC,), 1 * MIB, _LINK),
-    MessageType.SYNC_WANT: Spec((Channel.SYNC,), 1 * MIB, _LINK),
-    MessageType.SYNC_BATCHES: Spec((Channel.SYNC,), 640 * KIB, "each author's queen key for that term"),
-    MessageType.SYNC_SNAPSHOT: Spec((Channel.SYNC,), 4 * KIB, "the author's queen key for that term"),
-    MessageType.SYNC_ENTRIES: Spec((Channel.SYNC,), 640 * KIB, "the state root in the signed log head"),
-    MessageType.SYNC_TREE_REQUEST: Spec((Channel.SYNC,), 64 * KIB, _LINK),
-    MessageType.SYNC_TREE: Spec((Channel.SYNC,), 640 * KIB, "the state root in the signed log head"),
-    MessageType.SYNC_CREDIT: Spec((Channel.SYNC,), 128, _LINK),
-    MessageType.SYNC_BYE: Spec((Channel.SYNC,), 1 * KIB, _LINK),
-    MessageType.SYNC_HEADER_REQUEST: Spec((Channel.SYNC,), 1 * KIB, _LINK),
-    MessageType.SYNC_HEADER: Spec((Channel.SYNC,), 4 * KIB, "the author's queen key for that term"),
-    MessageType.JOIN_REQUEST: Spec((Channel.JOIN,), 60 * KIB, "ticket key and root key", stranger=True),
-    MessageType.JOIN_RESPONSE: Spec((Channel.JOIN,), 60 * KIB, _LINK, stranger=True),
-    MessageType.PAIR_REQUEST: Spec((Channel.JOIN,), 1 * KIB, _LINK, stranger=True),
-    MessageType.PAIR_RESPONSE: Spec((Channel.JOIN,), 32 * KIB, _LINK, stranger=True),
-    MessageType.FLEET_REQUEST: Spec((Channel.PRIORITY,), 96 * KIB, _SECRET, stranger=True),
-    MessageType.FLEET_ANSWER: Spec((Channel.PRIORITY,), 128 * KIB, _SECRET, stranger=True),
-    MessageType.PRE_PREPARE: Spec((Channel.PRIORITY,), 1 * MIB + 4 * KIB, "the leader's queen key"),
-    MessageType.PREPARE: Spec((Channel.PRIORITY,), 1 * KIB, "the voter's queen key"),
-    MessageType.COMMIT: Spec((Channel.PRIORITY,), 1 * KIB, "the voter's queen key"),
-    MessageType.CERTIFICATE: Spec((Channel.PRIORITY,), 80 * KIB, "queen keys of a quorum"),
-    MessageType.VIEW_CHANGE: Spec((Channel.PRIORITY,), 1 * MIB + 80 * KIB, "the voter's queen key"),
-    MessageType.NEW_VIEW: Spec((Channel.PRIORITY,), 3 * MIB, "the leader's queen key"),
-    MessageType.HEARD: Spec((Channel.PRIORITY,), 40 * KIB, "the receiver's queen key, which signed each statement"),
-    MessageType.ACCUSE: Spec((Channel.GOSSIP, Channel.MESH, Channel.PRIORITY), 1 * KIB, "the accuser's queen key"),
-    MessageType.PROBE_REQUEST: Spec((Channel.PRIORITY,), 128, _LINK),
-    MessageType.PROBE_REPORT: Spec((Channel.PRIORITY,), 128, _LINK),
-    MessageType.PROBE_ALARM: Spec((Channel.PRIORITY,), 128, _LINK),
-    MessageType.AGENT_OFFERS: Spec((Channel.MESH,), 64 * KIB, _LINK, work=True),
-    MessageType.LEASE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.LEASE_GRANT: Spec((Channel.MESH,), 64 * KIB, _LINK, work=True),
-    MessageType.LEASE_REFUSAL: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.LEASE_RENEW: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.LEASE_STATE: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.LEASE_RELEASE: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.BOOKING_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.BOOKING_ANSWER: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
-    MessageType.BOOKINGS: Spec((Channel.MESH,), 36 * KIB, _LINK, work=True),
-    MessageType.BOOKING_RELEASE: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.STANDBY_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.CHUNK_REQUEST: Spec((Channel.MESH,), 4 * KIB, _LINK),
-    MessageType.CHUNK: Spec((Channel.BULK,), 1 * MIB + 128, "its hash"),
-    MessageType.DELTA: Spec((Channel.BULK,), 1 * MIB + 64 * KIB, "the hash of each chunk"),
-    MessageType.SCHEMA_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.SCHEMA: Spec((Channel.MESH,), 65 * KIB, _LINK, work=True),
-    MessageType.TASK: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
-    MessageType.TASK_PROGRESS: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
-    MessageType.TASK_RESULT: Spec((Channel.MESH,), 2 * MIB + 128 * KIB, _LINK, work=True),
-    MessageType.TASK_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.TASK_CANCEL: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.EFFECT: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.EFFECT_ANSWER: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_REQUEST: Spec((Channel.MESH,), 1 * MIB + 8 * KIB, _LINK),
-    MessageType.MOVE_ANSWER: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_COPY: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_COPIED: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_HANDOFF: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_ACTIVE: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.MOVE_ABORT: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.TASK_OUTPUT: Spec((Channel.MESH,), 1 * MIB, _LINK, work=True),
-    MessageType.OUTPUT_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.STREAM_PARTS: Spec((Channel.MESH,), 1 * MIB, _LINK, work=True),
-    MessageType.STREAM_ACKS: Spec((Channel.MESH,), 128 * KIB, _LINK, work=True),
-    MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
-    MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
-    MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 464 * KIB, _LINK, work=True),
-    MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 136 * KIB, _LINK, work=True),
-    MessageType.STEP_PART: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
-    MessageType.HOSTED_REQUEST: Spec((Channel.MESH,), 1 * MIB + 7 * KIB, _LINK, work=True),
-    MessageType.HOSTED_REPORT: Spec((Channel.MESH,), 2 * MIB + 192 * KIB, _LINK, work=True),
-    MessageType.LOG_WANTED: Spec((Channel.MESH,), 128, _SECRET, work=True),
-    MessageType.LOG_PREPARE: Spec((Channel.MESH,), 128, _SECRET, work=True),
-    MessageType.LOG_PROMISE: Spec((Channel.MESH,), 36 * KIB, _SECRET, work=True),
-    MessageType.LOG_FETCH: Spec((Channel.MESH,), 128, _SECRET, work=True),
-    MessageType.LOG_ENTRIES: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
-    MessageType.LOG_APPEND: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
-    MessageType.LOG_ACK: Spec((Channel.MESH,), 20 * KIB, _SECRET, work=True),
-    MessageType.LOG_SURVEY: Spec((Channel.MESH,), 128, _SECRET, work=True),
-    MessageType.LOG_REPORT: Spec((Channel.MESH,), 3 * MIB + 128 * KIB, _SECRET, work=True),
-    MessageType.FLEET_HOST: Spec((Channel.MESH,), 129 * KIB, _LINK, work=True),
-    MessageType.FROM_FLEET: Spec((Channel.MESH,), 1 * MIB + 140 * KIB, _LINK, work=True),
-    MessageType.TO_FLEET: Spec((Channel.MESH,), 2 * MIB + 468 * KIB, _LINK, work=True),
-    MessageType.PROGRESS_COPIED: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.ARCHIVE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
-    MessageType.ARCHIVE_PAGE: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
-    MessageType.SHARED_CALL: Spec((Channel.MESH,), 2 * MIB, _SECRET, work=True),
-    MessageType.SHARED_REPLY: Spec((Channel.MESH,), 268 * KIB, _LINK, work=True),
-    MessageType.FLEET_BUNDLE: Spec((Channel.MESH,), 264 * KIB, _LINK, work=True),
-    MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
-    MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
-    MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
-    MessageType.REVIEW_DECISION: Spec((Channel.MESH,), 72 * KIB, _LINK, work=True),
-    MessageType.REVIEW_ACK: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
-    MessageType.REQUEST_REPORT: Spec((Channel.MESH,), 1 * MIB, _LINK, work=True),
-    MessageType.REQUEST_ACK: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
-    MessageType.REQUEST_CANCEL: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
-    MessageType.DELETE_COPIES: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
-    MessageType.COPIES_DELETED: Spec((Channel.MESH,), 36 * KIB, _LINK, work=True),
-    MessageType.WORK_COPY: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
-    MessageType.WORK_COPIED: Spec((Channel.MESH,), 68 * KIB, _LINK, work=True),
-    MessageType.BACKUP_LAG: Spec((Channel.MESH,), 48 * KIB, _LINK, work=True),
-    MessageType.BACKUP_LAG_ACK: Spec((Channel.MESH,), 48 * KIB, _LINK, work=True),
-}

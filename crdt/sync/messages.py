@@ -30,19 +30,24 @@ Envelope = Annotated[bytes, Meta(min_length=1, max_length=MAX_HEADER)]
 Prefix = Annotated[bytes, Meta(max_length=8)]  # one byte per nibble
 
 
-class VectorRow(Struct, frozen=True, array_like=True):
-    """One row of the version vector: [swarm, term, seq, head hash, state root, flag]."""
+class LogPosition(Struct, frozen=True, array_like=True):
+    """The first fields of every message that is about one batch of one log."""
 
     swarm: Bytes16
     term: Natural
     seq: Natural
-    hash: Bytes32
-    root: Bytes32
-    flag: Annotated[int, Meta(ge=0, le=255)]
 
     @property
     def author(self) -> Author:
         return Author(SwarmId(self.swarm), self.term)
+
+
+class VectorRow(LogPosition, frozen=True):
+    """One row of the version vector: [swarm, term, seq, head hash, state root, flag]."""
+
+    hash: Bytes32
+    root: Bytes32
+    flag: Annotated[int, Meta(ge=0, le=255)]
 
 
 class Hello(Struct, frozen=True, array_like=True):
@@ -59,7 +64,7 @@ class Hello(Struct, frozen=True, array_like=True):
     rows: Annotated[tuple[VectorRow, ...], Meta(max_length=MAX_ROWS)]
 
 
-class Want(Struct, frozen=True, array_like=True):
+class Want(LogPosition, frozen=True):
     """A request for the batches in one log that follow batch `seq`. `hash` is the hash of batch `seq`.
 
     The peer replies with the log's signed head instead of batches in two cases: if it no longer retains the batches,
@@ -67,17 +72,10 @@ class Want(Struct, frozen=True, array_like=True):
     after `after`.
     """
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
     hash: Bytes32
     anew: bool
     stream: bool
     after: Annotated[bytes, Meta(max_length=32)]
-
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
 
 
 class Wants(Struct, frozen=True, array_like=True):
@@ -101,24 +99,17 @@ class Snapshot(Struct, frozen=True, array_like=True):
     streamed: bool
 
 
-class Entries(Struct, frozen=True, array_like=True):
+class Entries(LogPosition, frozen=True):
     """SYNC_ENTRIES: entries from a log's state as of batch `seq`.
 
     Streamed entries are sorted by path. `last` is true in the final message of a response.
     """
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
     last: bool
     entries: Annotated[tuple[bytes, ...], Meta(max_length=65536)]
 
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
 
-
-class TreeRequest(Struct, frozen=True, array_like=True):
+class TreeRequest(LogPosition, frozen=True):
     """SYNC_TREE_REQUEST: requests parts of a log's state as of batch `seq`.
 
     `prefixes` selects trie nodes, and `paths` selects entries.
@@ -126,15 +117,8 @@ class TreeRequest(Struct, frozen=True, array_like=True):
     If the log has grown past `seq`, the peer answers with its new head in a SYNC_SNAPSHOT.
     """
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
     prefixes: Annotated[tuple[Prefix, ...], Meta(max_length=MAX_PREFIXES)]
     paths: Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_PATHS)]
-
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
 
 
 class TreeNode(Struct, frozen=True, array_like=True):
@@ -145,17 +129,10 @@ class TreeNode(Struct, frozen=True, array_like=True):
     entries: Annotated[tuple[tuple[Bytes32, Bytes32], ...], Meta(max_length=4096)]
 
 
-class Tree(Struct, frozen=True, array_like=True):
+class Tree(LogPosition, frozen=True):
     """SYNC_TREE: the requested trie nodes."""
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
     nodes: Annotated[tuple[TreeNode, ...], Meta(max_length=MAX_PREFIXES)]
-
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
 
 
 class Credit(Struct, frozen=True, array_like=True):
@@ -170,33 +147,18 @@ class Bye(Struct, frozen=True, array_like=True):
     nonce: Natural
 
 
-class HeaderRequest(Struct, frozen=True, array_like=True):
+class HeaderRequest(LogPosition, frozen=True):
     """SYNC_HEADER_REQUEST: asks for the header of one batch, to find where two logs diverge."""
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
 
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
-
-
-class HeaderReply(Struct, frozen=True, array_like=True):
+class HeaderReply(LogPosition, frozen=True):
     """SYNC_HEADER: the signed header of batch `seq`, or None if the sender no longer retains it.
 
     `answered` is the number of `Want` requests that this message completes.
     """
 
-    swarm: Bytes16
-    term: Natural
-    seq: Natural
     head: Envelope | None
     answered: Natural
-
-    @property
-    def author(self) -> Author:
-        return Author(SwarmId(self.swarm), self.term)
 
 
 Data = Batches | Entries | HeaderReply | Snapshot | Tree  # the messages that use credit

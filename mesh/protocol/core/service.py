@@ -1,8 +1,8 @@
 """Services: the parts of a node. Each is a state machine with one job.
 
 A service declares what it handles and stores, and `Node` dispatches to services generically. Adding a message, a
-command or a durable record to a service requires three things: its code (a `MessageType` with its row in `REGISTRY`,
-a `RecordKind`, or an `@operation` class), its typed body, and an entry in the service's handler table.
+command or a durable record to a service requires three things: its code (a `MessageType`, a `RecordKind`, or an
+`@operation` class), its typed body, and an entry in the service's handler table.
 
     class AddressQuery(Service):
         def messages(self):
