@@ -14,7 +14,6 @@ While the creator governs, the creator is the only validator and a certificate h
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import IntEnum
 from functools import lru_cache
 from typing import Annotated
 
@@ -34,27 +33,6 @@ MAX_TXS = 1024
 MAX_CERTIFICATE = 64 * KIB
 
 Transaction = Annotated[bytes, Meta(min_length=1, max_length=MAX_TX)]
-
-
-class TxKind(IntEnum):
-    """The kind of a transaction. The numbers are stored on the chain and never reused."""
-
-    JOIN = 1
-    PROMOTE = 2
-    TERM_BUMP = 3
-    LEAVE = 4
-    GOVERN = 5
-    PROPOSAL = 6
-    BALLOT = 7
-    QUARANTINE = 8
-    SUSPEND = 9
-    FAILOVER = 10
-    RENEW = 11
-    EXPIRE = 12
-    TAKEOVER = 13
-    RESTORE = 14
-    RESIGN = 15
-    ELIGIBLE = 16
 
 
 class Block(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -106,10 +84,9 @@ class PromoteTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     statement: Sealed
 
 
-class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PromoteStatement(Statement, frozen=True):
     """A statement in which a learner proves its liveness by referring to a recent block."""
 
-    federation: Bytes32
     swarm: Bytes16
     height: Natural
     block_hash: Bytes32
@@ -125,10 +102,9 @@ class TermBumpTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
     statement: Sealed
 
 
-class TermBumpStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class TermBumpStatement(Statement, frozen=True):
     """The new queen's statement: its certificate, and the last valid batch of the old term."""
 
-    federation: Bytes32
     certificate: Sealed
     close_seq: Natural
     close_hash: Bytes32
@@ -149,10 +125,9 @@ class LeaveTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     statement: Sealed
 
 
-class LeaveStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class LeaveStatement(Statement, frozen=True):
     """The statement that a queen signs to leave the federation."""
 
-    federation: Bytes32
     swarm: Bytes16
     term: Natural
 
@@ -177,10 +152,9 @@ class GovernTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
     supports: Annotated[tuple[Sealed, ...], Meta(max_length=1024)]
 
 
-class SupportStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class SupportStatement(Statement, frozen=True):
     """A queen's statement that it is ready to take part in governance."""
 
-    federation: Bytes32
     swarm: Bytes16
     term: Natural
 
@@ -289,23 +263,24 @@ TxBody = (
     | EligibleTx
 )
 
-_BODIES: dict[TxKind, type[TxBody]] = {
-    TxKind.JOIN: JoinTx,
-    TxKind.PROMOTE: PromoteTx,
-    TxKind.TERM_BUMP: TermBumpTx,
-    TxKind.LEAVE: LeaveTx,
-    TxKind.GOVERN: GovernTx,
-    TxKind.PROPOSAL: ProposalTx,
-    TxKind.BALLOT: BallotTx,
-    TxKind.QUARANTINE: QuarantineTx,
-    TxKind.SUSPEND: SuspendTx,
-    TxKind.FAILOVER: FailoverTx,
-    TxKind.RENEW: RenewTx,
-    TxKind.EXPIRE: ExpireTx,
-    TxKind.TAKEOVER: TakeoverTx,
-    TxKind.RESTORE: RestoreTx,
-    TxKind.RESIGN: ResignTx,
-    TxKind.ELIGIBLE: EligibleTx,
+# By transaction kind. The numbers are stored on the chain and never reused.
+_BODIES: dict[int, type[TxBody]] = {
+    1: JoinTx,
+    2: PromoteTx,
+    3: TermBumpTx,
+    4: LeaveTx,
+    5: GovernTx,
+    6: ProposalTx,
+    7: BallotTx,
+    8: QuarantineTx,
+    9: SuspendTx,
+    10: FailoverTx,
+    11: RenewTx,
+    12: ExpireTx,
+    13: TakeoverTx,
+    14: RestoreTx,
+    15: ResignTx,
+    16: EligibleTx,
 }
 _KINDS = {body: kind for kind, body in _BODIES.items()}
 
@@ -318,8 +293,8 @@ def encode_tx(body: TxBody) -> bytes:
 def decode_tx(raw: bytes) -> TxBody:
     """Decode a transaction. Raises DecodeError."""
     match cbor.decode(raw, MAX_TX):
-        case [int() as code, bytes() as body] if type(code) is int and code in list(TxKind):
-            return cbor.decode_as(body, _BODIES[TxKind(code)], MAX_TX)
+        case [int() as code, bytes() as body] if type(code) is int and code in _BODIES:
+            return cbor.decode_as(body, _BODIES[code], MAX_TX)
     raise DecodeError("invalid transaction: expected [kind, body] with a known kind")
 
 

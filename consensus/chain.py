@@ -45,7 +45,7 @@ from consensus.clock import ChainClock
 from consensus.genesis import Genesis, parse_genesis
 from consensus.growth import Growth
 from consensus.history import Checkpoint, CheckpointIndex, History, HistoryRecord, bounded, hash_of
-from consensus.reader import HistoricalState, Reader
+from consensus.reader import Reader
 from consensus.replays import Replays
 from consensus.state import BlockApplication, Context, State, TooManyVoterChanges
 from consensus.tickets import Anchor
@@ -75,7 +75,7 @@ class Chain(Reader):
     """The local copy of one federation's chain."""
 
     def __init__(self, genesis: Genesis, verify: keys.Verify = keys.verify, anchor: Anchor | None = None) -> None:
-        self.genesis = genesis
+        super().__init__(genesis, State.founded(genesis))
         self.federation_id: FederationId = genesis.federation_id
         self._verify = verify
         self._anchor = anchor
@@ -88,7 +88,6 @@ class Chain(Reader):
         self._clock = ChainClock()
         self._last: Block | None = None
         self._judged: dict[Digest, State] = {}
-        self.state = State.founded(genesis)
         self._context = Context(genesis=genesis, block_hash_at=self._hash_at, verify=verify)
         self.head_hash = Digest(genesis.federation_id)
         self._base = self.head_hash  # the parent hash of the first consecutive block
@@ -165,7 +164,7 @@ class Chain(Reader):
         if not whole or said != (history.height + 1, state.epoch, hash_of(head) or block.parent_hash, state.hash):
             raise DecodeError("checkpoint state does not match the following block")
         self._check_certificate(
-            HistoricalState(self.genesis, state), block, block_hash(following.block), following.certificate
+            Reader(self.genesis, state), block, block_hash(following.block), following.certificate
         )
         self._history, self._last, self.state = history, last, state
         self.head_hash = self._base = Digest(block.parent_hash)
@@ -441,7 +440,7 @@ class Chain(Reader):
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # a fork is proven only if we hold a different block there
             return False
-        then = HistoricalState(self.genesis, self.checkpoints.during(block.height, self.genesis) or self.state)
+        then = Reader(self.genesis, self.checkpoints.during(block.height, self.genesis) or self.state)
         self._check_certificate(then, block, block_hash(raw), certificate)
         raise Equivocation(
             f"two different blocks are certified at height {block.height}",

@@ -17,7 +17,7 @@ from msgspec import Struct
 from consensus import snapshot, takeover
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from consensus.fields import Natural
-from consensus.genesis import Genesis, parse_genesis
+from consensus.genesis import parse_genesis
 from consensus.history import HistoryRecord
 from consensus.reader import Reader
 from consensus.state import Context, State
@@ -33,9 +33,6 @@ class _Saved(Struct, frozen=True, array_like=True):
 
 class LightClient(Reader):
     """The state of a federation at the start of an epoch. It is immutable."""
-
-    def __init__(self, genesis: Genesis, state: State) -> None:
-        self.genesis, self.state = genesis, state
 
     @classmethod
     def from_genesis(cls, raw: bytes, verify: keys.Verify = keys.verify) -> LightClient:

@@ -15,8 +15,9 @@ from wire.ids import Digest, PeerId, PublicKey, SwarmId
 class Reader:
     """Read-only queries on a chain state and its genesis. Also implements `KeyRing` for `crdt.replica`."""
 
-    genesis: Genesis
-    state: State
+    def __init__(self, genesis: Genesis, state: State) -> None:
+        self.genesis = genesis
+        self.state = state
 
     @property
     def epoch(self) -> int:
@@ -99,13 +100,6 @@ class Reader:
         member = self.state.membership.everyone.get(swarm)
         known = member.terms.get(term) if member else None
         return known.close if known else None
-
-
-class HistoricalState(Reader):
-    """A `Reader` for an earlier state of the chain."""
-
-    def __init__(self, genesis: Genesis, state: State) -> None:
-        self.genesis, self.state = genesis, state
 
 
 def alone(creator: Member, key: PublicKey, epoch: int) -> ValidatorSet:

@@ -25,7 +25,7 @@ from crdt.owner_log import Flag, Limits, OwnerLog
 from crdt.shared import Shared
 from wire import keys
 from wire.errors import Offence, ProposalTooLarge, ProtocolViolation
-from wire.ids import Digest, FederationId, PublicKey, SwarmId, sha256, tagged_hash
+from wire.ids import ZERO_DIGEST, Digest, FederationId, PublicKey, SwarmId, sha256, tagged_hash
 
 _RETAINED = attrgetter("retained_bytes")
 
@@ -275,6 +275,11 @@ class Replica(Namespace):
     def head(self, author: Author) -> Head | None:
         log = self.logs.get(author)
         return log.head if log else None
+
+    def tip(self, author: Author) -> tuple[int, Digest]:
+        """Return the sequence number and hash of a log's last batch. Both are zero if this node has none."""
+        log = self.logs.get(author)
+        return (log.seq, log.head_hash) if log else (0, ZERO_DIGEST)
 
     def root(self) -> Digest:
         """Return the hash of the version vector.

@@ -107,13 +107,6 @@ class Trie:
             node, depth = node.children[nibble(path, depth)], depth + 1
         return next((digest for at, digest in _items(node) if at == path), None)
 
-    def put(self, path: bytes, digest: bytes) -> None:
-        self.update({path: digest})
-
-    def remove(self, path: bytes) -> None:
-        """Remove `path` if it is present."""
-        self.update({path: None})
-
     def update(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Set the digests at many paths. A digest of None removes its path."""
         records = [path if digest is None else path + digest for path, digest in changes.items()]

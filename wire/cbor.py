@@ -42,14 +42,14 @@ _EMPTY = {NoneType: b"\xf6", bool: b"\xf4", int: b"\x00", bytes: b"\x40", str: b
 _SCALARS = (inspect.IntType, inspect.BytesType, inspect.StrType, inspect.BoolType, inspect.NoneType, inspect.EnumType)
 
 
-def _no_tag(*_args: object) -> NoReturn:
+def refuse_tag(*_args: object) -> NoReturn:
     raise DecodeError("CBOR tags are not allowed here")
 
 
 # Every tag that cbor2 would interpret on its own (dates, bignums, fractions, regular expressions, shared references,
 # sets, addresses…) is refused before its content is built.
 _KNOWN_TAGS = (*range(6), 25, 28, 29, 30, 35, 36, 37, 52, 54, 100, 256, 258, 260, 261, 1004, 43000, 55799)
-REFUSED_TAGS: dict[int, Any] = dict.fromkeys(_KNOWN_TAGS, _no_tag)
+REFUSED_TAGS: dict[int, Any] = dict.fromkeys(_KNOWN_TAGS, refuse_tag)
 
 
 def encode(value: object) -> bytes:

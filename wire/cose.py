@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any
 
 import cbor2
 
@@ -131,10 +131,6 @@ def _signed_bytes(protected: bytes, payload: bytes, federation: bytes) -> bytes:
     return b"".join(parts)
 
 
-def _no_tag(*_args: object) -> NoReturn:
-    raise DecodeError("a CBOR tag in a protected header")
-
-
 def _read_protected(protected: bytes) -> tuple[str, PublicKey]:
     """Return (content type, kid) from a protected header.
 
@@ -145,7 +141,7 @@ def _read_protected(protected: bytes) -> tuple[str, PublicKey]:
     try:
         header: Any = cbor2.loads(
             protected,
-            tag_hook=_no_tag,
+            tag_hook=cbor.refuse_tag,
             semantic_decoders=cbor.REFUSED_TAGS,
             max_depth=2,
             allow_indefinite=False,

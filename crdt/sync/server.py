@@ -18,6 +18,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from msgspec.structs import replace
+
 from crdt.ops import Author
 from crdt.owner_log import OwnerLog
 from crdt.replica import Replica
@@ -130,7 +132,7 @@ class Server:
             if isinstance(request, TreeRequest):
                 self._answer_tree(request)
             else:
-                self._answer_header(request.swarm, request.term, request.seq, 0)
+                self._answer_header(request, 0)
         elif self._wants or self._again:
             self._answer_wants()
         else:
@@ -186,7 +188,7 @@ class Server:
         log = self._replica.logs[want.author]
         held = log.head_at(want.seq)
         if held is not None and held.hash != want.hash and not want.anew:
-            self._answer_header(want.swarm, want.term, want.seq, 1)
+            self._answer_header(want, 1)
             return
         self._tell_head(log, want.stream)
         if want.stream:
@@ -211,12 +213,11 @@ class Server:
 
     # requests
 
-    def _answer_header(self, swarm: bytes, term: int, seq: int, answered: int) -> None:
-        request = HeaderRequest(swarm=swarm, term=term, seq=seq)
+    def _answer_header(self, request: HeaderRequest | Want, answered: int) -> None:
         log = self._replica.logs.get(request.author)
-        held = log.head_at(seq) if log is not None else None
+        held = log.head_at(request.seq) if log is not None else None
         envelope = None if held is None else held.envelope
-        self._data(HeaderReply(swarm=swarm, term=term, seq=seq, head=envelope, answered=answered))
+        self._data(HeaderReply(request.swarm, request.term, request.seq, envelope, answered))
 
     def _answer_tree(self, request: TreeRequest) -> None:
         log = self._whole_log(request.author)
@@ -282,9 +283,7 @@ def _from(want: Want, seq: int, log: OwnerLog | None) -> Want:
     """Return a copy of `want` that requests only the batches after `seq`."""
     held = log.head_at(seq) if log is not None else None
     assert held is not None, "the batch that was just sent must still be retained"
-    return Want(
-        swarm=want.swarm, term=want.term, seq=seq, hash=held.hash, anew=False, stream=want.stream, after=want.after
-    )
+    return replace(want, seq=seq, hash=held.hash, anew=False)
 
 
 def _node(trie: Trie, prefix: bytes) -> TreeNode:

@@ -335,11 +335,7 @@ class Libp2pNetwork:
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
         """Drop a link that has been replaced. The old link's connections are closed, and its queued messages lost."""
-        del self._links[peer]
-        self._trust.withdraw(peer)
-        for scope in link.scopes:
-            scope.cancel()
-        self._inbox.post(peer, PeerDown(peer=peer, reason=reason))
+        self._drop(peer, link, reason)
         self.stats["links_replaced"] += 1
         for connection in self._host.network.get_connections(ID.from_base58(peer)):
             if connection.muxed_conn is not muxed:
@@ -359,13 +355,15 @@ class Libp2pNetwork:
     def link_down(self, peer: PeerId) -> None:
         """Handle a closed connection. If it was the peer's last one, drop the link and post `PeerDown`."""
         link = self._links.get(peer)
-        if link is None or self._host.network.get_connections(ID.from_base58(peer)):
-            return
+        if link is not None and not self._host.network.get_connections(ID.from_base58(peer)):
+            self._drop(peer, link, link.reason)
+
+    def _drop(self, peer: PeerId, link: _Link, reason: str) -> None:
         del self._links[peer]
         self._trust.withdraw(peer)
         for scope in link.scopes:
             scope.cancel()
-        self._inbox.post(peer, PeerDown(peer=peer, reason=link.reason))
+        self._inbox.post(peer, PeerDown(peer=peer, reason=reason))
 
     def set_trusted(self, peer: PeerId, trusted: bool) -> None:
         """Set whether `peer` is trusted, and therefore exempt from the limits on non-members.
@@ -503,7 +501,7 @@ class Libp2pNetwork:
     async def check_reach(self) -> list[results.DialBack]:
         """Ask relays and members to dial this node back. Return one result per peer that responded."""
         direct = {peer: link.address for peer, link in self._links.items() if self._near(peer)}
-        ports = [int(address.split("/")[4]) for address in (*self.addresses, *self._listening())]
+        ports = [int(address.split("/")[4]) for address in (*self.addresses, *self.listening())]
         relays = {relay.peer: relay.address for relay in self.relays.connected()}
         return await self._dial_back.ask(relays | direct, ports)
 
@@ -526,10 +524,6 @@ class Libp2pNetwork:
         self._mapped = addresses
         self._update_addresses()
 
-    def listening(self) -> list[str]:
-        """Return the listen addresses, with the ports that were actually bound."""
-        return self._listening()
-
     def _update_addresses(self) -> None:
         addresses = self._dialable()
         if addresses != self.addresses:
@@ -540,11 +534,11 @@ class Libp2pNetwork:
     def _dialable(self) -> tuple[str, ...]:
         return self._config.announce or (
             *self._mapped,
-            *announced_addresses(self._listening(), self.interfaces.addresses(), routed()),
+            *announced_addresses(self.listening(), self.interfaces.addresses(), routed()),
         )
 
-    def _listening(self) -> list[str]:
-        """Return the listen addresses, omitting any that this machine has lost, for example after a DHCP change."""
+    def listening(self) -> list[str]:
+        """Return the bound listen addresses, omitting any that this machine has lost, such as after a DHCP change."""
         addresses = [str(address) for address in self._host.libp2p.get_transport_addrs()]
         return [address for address in addresses if not is_gone((address.split("/")[2], 0))]
 
@@ -554,7 +548,7 @@ class Libp2pNetwork:
         These are advertised on the LAN even if the node announces an external address. LAN peers often cannot reach
         the external address, because few home routers support hairpin NAT.
         """
-        return tuple(filter(is_wildcard, self._listening()))
+        return tuple(filter(is_wildcard, self.listening()))
 
 
 async def _close_quietly(connection: Any) -> None:

@@ -73,10 +73,10 @@ def test_root_is_independent_of_the_order_of_operations(entries: Entries, order:
     trie, model = Trie(entries.items()), dict(entries)
     for at, new in steps:  # type: ignore[attr-defined]
         if new is None:
-            trie.remove(at)
+            trie.update({at: None})
             model.pop(at, None)
         else:
-            trie.put(at, new)
+            trie.update({at: new})
             model[at] = new
         assert trie.get(at) == new
         assert len(trie) == len(model)
@@ -85,9 +85,9 @@ def test_root_is_independent_of_the_order_of_operations(entries: Entries, order:
     target = sorted(entries.items())
     order.shuffle(target)  # type: ignore[attr-defined]
     for at in [p for p in model if p not in entries]:
-        trie.remove(at)
+        trie.update({at: None})
     for at, new in target:
-        trie.put(at, new)
+        trie.update({at: new})
     agree(trie, entries)
 
 
@@ -103,7 +103,7 @@ def test_batched_changes_give_the_same_result_as_single_ones(entries: Entries, t
 def test_the_root_equals_that_of_a_new_trie_after_each_removal(entries: Entries) -> None:
     trie, model = Trie(entries.items()), dict(entries)
     for at in list(entries):
-        trie.remove(at)
+        trie.update({at: None})
         del model[at]
         assert trie.root == Trie(model.items()).root
     assert trie.root == EMPTY
@@ -137,6 +137,6 @@ def test_cached_hashes_are_invalidated_by_every_change(
     trie, model = Trie(entries.items()), dict(entries)
     for at, new in changes:
         assert trie.hash_below(prefix) == hash_of(naive_node(model, prefix))  # fills the cache
-        trie.put(at, new)
+        trie.update({at: new})
         model[at] = new
         assert trie.root == naive_hash(model)

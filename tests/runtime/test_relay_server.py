@@ -284,7 +284,7 @@ async def test_a_dial_back_counts_only_the_requester_and_keeps_its_links(helper:
                     await use(asker, address)
                 else:
                     await asker.converse(await asker.link(member.address))
-                before, own = len(asker.links()), int(asker.network._listening()[0].split("/")[4])
+                before, own = len(asker.links()), int(asker.network.listening()[0].split("/")[4])
                 (answer,) = await asker.network.check_reach()
                 assert (answer["seen_at"], answer["reached"], len(answer["ports"])) == ("127.0.0.1", [own], 3)
                 assert (len(asker.links()), asker.network.stats["links_replaced"]) == (before, 0)

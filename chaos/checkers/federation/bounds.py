@@ -11,7 +11,6 @@ from chaos.simulator.process import MAX_INBOX
 from chaos.simulator.world import World
 from mesh.protocol.config import MeshConfig
 from mesh.protocol.discovery.announcing import MAX_HELD, Announcing
-from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.events import InEvent
 from mesh.protocol.peers.links import CLOCK_SAMPLES
 from mesh.protocol.replication.anti_entropy import AntiEntropy
@@ -40,7 +39,6 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[MeshConfig], int]]] = 
         lambda config: MAX_HELD,
     ),
     "pending writes": (lambda process: process.node.services.find(Writer).pending, attrgetter("max_pending_ops")),
-    "foreign peers": (lambda process: len(process.node.services.find(Handshake).foreign), attrgetter("max_book")),
 }
 
 

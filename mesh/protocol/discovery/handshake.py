@@ -83,7 +83,6 @@ class Handshake(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self.state_sync = StateSync(context)
-        self.foreign: dict[PeerId, bytes] = {}  # peers known to belong to another federation (bounded)
         self._old = OldPeers(context)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -209,7 +208,6 @@ class Handshake(Service):
             self.refuse(link, OTHER_VERSION, f"{rule}: upgrade the older node", out)
             return
         if hello.federation != context.federation:
-            self._remember_foreign(link.peer, hello.federation)
             self.refuse(link, OTHER_FEDERATION, "this node belongs to another federation", out)
             return
         if self._refuse_if_too_old(link, hello, now, out):
@@ -279,8 +277,6 @@ class Handshake(Service):
         if link.refused:
             raise ProtocolViolation("received a second REFUSAL on the same link")
         link.refused = True
-        if refusal.code == OTHER_FEDERATION:
-            self._remember_foreign(link.peer, b"")
         self._context.dialer.refused(link.peer, refusal.reason)
         out.trace(TraceKind.LINK_DOWN, peer=link.peer, reason=f"refused: {refusal.code}: {refusal.reason}")
 
@@ -527,7 +523,7 @@ class Handshake(Service):
         member = self._context.chain.member(swarm) if swarm is not None else None
         newest = self._context.replica.row(Author(member.swarm, member.term)) if member is not None else None
         if newest is None:  # we hold nothing of the current term yet
-            rows = [row for row in self._context.replica.heads() if row.swarm == swarm]
+            rows = [row for row in self._context.replica.rows() if row.swarm == swarm]
             newest = max(rows, key=lambda row: row.term, default=None)
         if newest is None:
             return None
@@ -547,8 +543,3 @@ class Handshake(Service):
         context = self._context
         is_non_member = context.swarm_of(peer) is None
         return is_non_member and len(context.links.non_members()) >= context.config.max_strangers
-
-    def _remember_foreign(self, peer: PeerId, federation: bytes) -> None:
-        if len(self.foreign) >= self._context.config.max_book:
-            del self.foreign[next(iter(self.foreign))]
-        self.foreign[peer] = federation

@@ -36,7 +36,6 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import Overloaded, RemoteError
-from wire.ids import ZERO_DIGEST
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
@@ -137,7 +136,7 @@ class BackupQueen(Service):
         """
         profile = self._context.config.profile
         due = evidence.since + position * profile.rank_delay
-        lacks = self._log_head(member)[0] < evidence.seq
+        lacks = self._context.replica.tip(Author(member.swarm, member.term))[0] < evidence.seq
         if now >= due + (_LOG_WAIT * profile.probe if lacks else 0):
             self._ask(member, evidence.accusations, now, out)
 
@@ -145,7 +144,7 @@ class BackupQueen(Service):
         if self._asked is not None and self._driver.waits(self._asked):
             return
         context = self._context
-        close_seq, close_hash = self._log_head(member)
+        close_seq, close_hash = context.replica.tip(Author(member.swarm, member.term))
         statement = FailoverStatement(
             context.federation, member.swarm, member.term + 1, close_seq, close_hash, context.chain_ms(now)
         )
@@ -180,8 +179,3 @@ class BackupQueen(Service):
         profile = self._context.config.profile
         gone = None if self._alone_since is None else self._alone_since + profile.probe * profile.missed_probes
         return FailureEvidence(since=gone, seq=0, accusations=()) if gone is not None and now >= gone else None
-
-    def _log_head(self, member: Member) -> tuple[int, bytes]:
-        """Return the sequence number and hash of the last batch in this node's copy of the queen's current log."""
-        head = self._context.replica.head(Author(member.swarm, member.term))
-        return (head.seq, head.hash) if head else (0, ZERO_DIGEST)

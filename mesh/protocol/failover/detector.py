@@ -56,7 +56,7 @@ from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import RemoteError, Stale
-from wire.ids import ZERO_DIGEST, SwarmId
+from wire.ids import SwarmId
 from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
@@ -294,7 +294,7 @@ class Detector(Service):
         case.accused_at = now
         accused = voters.validator(swarm)
         assert accused is not None, "the accused swarm must be a voter"
-        head = context.replica.head(Author(swarm, accused.term))
+        seq, head = context.replica.tip(Author(swarm, accused.term))
         body = Accusation(
             federation=context.federation,
             epoch=voters.epoch,
@@ -302,8 +302,8 @@ class Detector(Service):
             accused=swarm,
             term=accused.term,
             incarnation=self._incarnation(swarm, accused.term),
-            seq=head.seq if head else 0,
-            head=head.hash if head else ZERO_DIGEST,
+            seq=seq,
+            head=head,
             made_ms=context.chain_ms(now),
         )
         raw = seal_accusation(body, context.me.queen_key)

@@ -175,7 +175,7 @@ class Probes(Service):
         `many` is true if many members are silent. In that case, backoff always applies, and only one peer is asked.
         """
         config, timeout = self._context.config, self._context.links.timeout
-        asked, silence = self._last_asked(swarm), self.silence(swarm, now)
+        asked, silence = max(self._asked.get(swarm, {}).values(), default=None), self.silence(swarm, now)
         rarely = many or silence > LONG_SILENCE * timeout
         pause = min(silence // 2, max(LONGEST_PAUSE * timeout, self._ration())) if rarely else 0
         if asked is not None and now < asked + max(timeout, pause):
@@ -184,9 +184,6 @@ class Probes(Service):
         for link in self._context.rng.sample(able, 1 if many else config.indirect_probes):
             self._asked.setdefault(swarm, {})[link.peer] = now
             out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_REQUEST, ProbeRequest(swarm=swarm))
-
-    def _last_asked(self, swarm: SwarmId) -> Instant | None:
-        return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
         """Return how long one round of indirect probes of all silent members takes under the rate limit.
@@ -220,7 +217,7 @@ class Probes(Service):
             if other is not None:
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
-    def on_report(self, report: ProbeReport, sender: Link | None = None) -> None:
+    def on_report(self, report: ProbeReport, sender: Link) -> None:
         """Handle a peer's report that an indirect probe succeeded: the silent member responded to that peer.
 
         The member's silence is then counted from the time at which this node requested the probe. If probes are
@@ -230,7 +227,7 @@ class Probes(Service):
         """
         swarm = SwarmId(report.swarm)
         since = self._silent_since.get(swarm)
-        asked = self._last_asked(swarm) if sender is None else self._asked.get(swarm, {}).get(sender.peer)
+        asked = self._asked.get(swarm, {}).get(sender.peer)
         if since is not None and asked is not None:
             self._silent_since[swarm] = max(since, asked + self._ration())
             if link := self._context.links.of_swarm(swarm):

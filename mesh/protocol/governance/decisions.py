@@ -125,20 +125,12 @@ def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
 
 
 def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.OpenProposal:
-    chain, facts = (
-        context.chain,
-        proofs.proposal_facts(deferred.deferred_by(context, entry.proposal) or entry.proposal),
-    )
+    chain = context.chain
+    facts = proofs.proposal_facts(deferred.deferred_by(context, entry.proposal) or entry.proposal)
     tally = count(entry.ballots, chain.validators(), excluded_voter(entry.proposal.body))
     row: results.OpenProposal = {
         "proposer": proofs.name_of(chain, entry.proposal.proposer),
-        "proposal": facts["proposal"],
-        "proposer_id": facts["proposer_id"],
-        "subject": facts["subject"],
-        "action": facts["action"],
-        "details": facts["details"],
-        "created_ms": facts["created_ms"],
-        "deadline_ms": facts["deadline_ms"],
+        **facts,
         "status": Status.OPEN.value,
         "height": entry.height,
         "ballots": {proofs.name_of(chain, swarm): proofs.choice_name(one) for swarm, one in entry.ballots.items()},

@@ -10,7 +10,6 @@ from __future__ import annotations
 from consensus.certificates import parse_member_cert
 from consensus.governance.actions import Admit, SetWeight, read_details
 from consensus.governance.proposals import Proposal, ProposalBody, ProposalId
-from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from wire.errors import RemoteError
 from wire.ids import SwarmId
@@ -44,14 +43,6 @@ def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admi
     return {id_: details for id_, details in found.items() if details and details.certificate == certificate}
 
 
-def without_vote(context: Context, member: Member) -> str:
-    """Return why `member` cannot become a voter without a proposal.
-
-    Return "" if it is already a voter, or will become one automatically.
-    """
-    return context.chain.against_vote(member.swarm)
-
-
 def _applicant(context: Context, body: ProposalBody) -> str | None:
     """Return the name of the swarm that a proposal would admit or grant a vote to.
 
@@ -63,7 +54,7 @@ def _applicant(context: Context, body: ProposalBody) -> str | None:
             return parse_member_cert(bytes.fromhex(details.certificate), context.federation, context.verify).name
         if isinstance(details, SetWeight) and details.weight:
             member = context.chain.member(SwarmId(bytes.fromhex(details.swarm)))
-            return member.name if member is not None and without_vote(context, member) else None
+            return member.name if member is not None and context.chain.against_vote(member.swarm) else None
     except RemoteError:
         pass  # any member may propose an invalid certificate; it admits nobody
     return None

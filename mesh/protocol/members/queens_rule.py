@@ -25,7 +25,7 @@ from mesh.protocol.core.service import Service
 from mesh.protocol.governance.decisions import yet_to_vote
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
-from mesh.protocol.members.applications import admission_of, applications, open_admissions, without_vote
+from mesh.protocol.members.applications import admission_of, applications, open_admissions
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.join_responses import respond, too_heavy
 from mesh.protocol.outbox import Outbox
@@ -114,7 +114,7 @@ class QueensRule(Service):
         if member is not None and no_vote:
             message = f"{swarm} is already a member. To remove its vote, run `zenmesh federation demote {swarm}`"
             return Failure(kind=FailureKind.REJECTED, message=message)
-        if swarm not in waiting and member is not None and without_vote(context, member):
+        if swarm not in waiting and member is not None and context.chain.against_vote(member.swarm):
             if refusal := self._voting.refusal("cannot grant a vote", now):
                 return refusal
             return self._voting.give_vote(member, now, out)
@@ -131,7 +131,7 @@ class QueensRule(Service):
             if failure := approve(proposal, now, out):
                 return failure
         joined = context.chain.member_by_name(swarm)
-        is_decided = joined is not None and (member is None or not without_vote(context, joined))
+        is_decided = joined is not None and (member is None or not context.chain.against_vote(joined.swarm))
         result: results.Admitted = {
             "admitted": swarm,
             "state": "admitted" if is_decided else "approved",

@@ -37,7 +37,6 @@ from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.shared_log.service import SharedLog
 from wire.errors import RemoteError
-from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
 from zenmesh import results
 
@@ -208,8 +207,7 @@ class Terms(Service):
             if not self._own_log.majority_answered() or not self._authority.allows_new_term(now):
                 return None
             self._own_log.unheard()
-            head = context.replica.head(Author(me.swarm, member.term))
-            close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
+            close = context.replica.tip(Author(me.swarm, member.term))
             return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, *close)
         if is_large(context) and context.dialer.missing and context.links.linking(now):
             return None  # wait: voters without a link to this node would report it as failed

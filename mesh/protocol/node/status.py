@@ -24,10 +24,6 @@ P2P = "/p2p/"
 TypesOf = Callable[[Member], Sequence[str]]  # the types of a member's pools that this swarm may see
 
 
-def _no_types(member: Member) -> Sequence[str]:
-    return ()
-
-
 class Status(Service):
     """Answers `status`, `peers` and `members`. Each of `services` adds its own fields and warnings."""
 
@@ -37,7 +33,7 @@ class Status(Service):
         announcing: Announcing,
         health: HealthBook,
         services: Sequence[Service],
-        types: TypesOf = _no_types,
+        types: TypesOf,
     ) -> None:
         self._context = context
         self._announcing = announcing
@@ -91,7 +87,7 @@ class Status(Service):
 
 
 def members(
-    context: Context, announcing: Announcing, health: HealthOf, now: Instant, types: TypesOf = _no_types
+    context: Context, announcing: Announcing, health: HealthOf, now: Instant, types: TypesOf
 ) -> list[results.MemberStatus]:
     """Return one row per federation member, including this swarm."""
     rows: list[results.MemberStatus] = []

@@ -59,7 +59,6 @@ class Contact:
     dialing: bool = False
     last_error: str = ""
     refusal: str = ""  # why its last link was refused; cleared when one is established, or it has a new address
-    source: str = ""
     carrier: PeerId | None = None  # the node that relayed its last link; None if it was direct
     version: str | None = None  # its zenmesh version when last connected
 
@@ -133,7 +132,6 @@ class Dialer:
             return False
         if is_first and len(self._book) <= _FEW_PEERS:
             self._next_save = now
-        contact.source = source
         contact.failures, contact.refusal = 0, ""
         contact.next_dial = contact.may_dial = min(contact.next_dial, now + self._turn())
         self._dirty = True

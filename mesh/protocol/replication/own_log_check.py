@@ -62,7 +62,7 @@ from mesh.protocol.messages import HeldRow
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import RemoteError
-from wire.ids import ZERO_DIGEST, SwarmId
+from wire.ids import SwarmId
 from wire.time import Instant
 
 FORGOTTEN_FILE = "forgotten"  # a `Doubt`
@@ -108,8 +108,7 @@ def load_doubt(saved: bytes | None) -> Doubt:
 def clean_mark(context: Context) -> bytes:
     """Return the clean-shutdown marker, which holds the head of this node's own log."""
     me = context.me
-    head = context.replica.head(me.author)
-    seq, digest = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
+    seq, digest = context.replica.tip(me.author)
     return cbor.encode_struct(HeldRow(swarm=me.swarm, term=me.term, seq=seq, head=digest))
 
 
@@ -448,8 +447,7 @@ class OwnLogCheck(Service):
         return self._ends
 
     def _held(self, term: int) -> int:
-        head = self._context.replica.head(Author(self._context.me.swarm, term))
-        return 0 if head is None else head.seq
+        return self._context.replica.tip(Author(self._context.me.swarm, term))[0]
 
     def _may_sign(self, now: Instant) -> bool:
         others = self._context.neighbours()

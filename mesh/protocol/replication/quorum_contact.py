@@ -40,7 +40,7 @@ class QuorumContact(Service):
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {
-            LinkClosed: lambda closed, now, out: self.lost(closed.link),
+            LinkClosed: lambda closed, now, out: self._keep_answer(closed.link),
             Probed: lambda probed, now, out: self._keep_answer(probed.link),
         }
 
@@ -49,11 +49,8 @@ class QuorumContact(Service):
         if link.queen and self.until(now) is not None:
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 
-    def lost(self, link: Link) -> None:
-        """Remember when the peer of a closed link last responded."""
-        self._keep_answer(link)
-
     def _keep_answer(self, link: Link) -> None:
+        """Remember when a peer last responded, for after its link has closed."""
         if link.queen and link.swarm is not None and link.height <= self._context.chain.height:
             self._answered[link.swarm] = max(self._answered.get(link.swarm, 0), link.acked)
 

@@ -15,7 +15,6 @@ from consensus.blocks import (
     RenewTx,
     ResignStatement,
     TermBumpStatement,
-    TxKind,
     eligible_tx,
     encode_tx,
     failover_tx,
@@ -176,7 +175,7 @@ def _transactions() -> Sequence[Vector]:
             name="JOIN",
             about="With a ticket: its grant, the certificate, and the certificate's hash sealed by the ticket key.",
             given={
-                "kind": int(TxKind.JOIN),
+                "kind": 1,
                 "grant": grant,
                 "certificate": certificate,
                 "join": join,
@@ -188,7 +187,7 @@ def _transactions() -> Sequence[Vector]:
             name="JOIN, approved",
             about="Without a ticket: the creator's operator said yes.",
             given={
-                "kind": int(TxKind.JOIN),
+                "kind": 1,
                 "grant": None,
                 "certificate": certificate,
                 "join": None,
@@ -200,7 +199,7 @@ def _transactions() -> Sequence[Vector]:
             name="PROMOTE",
             about="A learner has caught up, and is alive at a recent block.",
             given={
-                "kind": int(TxKind.PROMOTE),
+                "kind": 2,
                 **sealed,
                 "statement": PromoteStatement(federation, _JOINER, height, parent),
             },
@@ -210,7 +209,7 @@ def _transactions() -> Sequence[Vector]:
             name="TERM_BUMP",
             about="A new term, and where the log of the old one ends.",
             given={
-                "kind": int(TxKind.TERM_BUMP),
+                "kind": 3,
                 **sealed,
                 "statement": TermBumpStatement(federation, second, *close),
             },
@@ -219,13 +218,13 @@ def _transactions() -> Sequence[Vector]:
         Vector(
             name="LEAVE",
             about="A member goes.",
-            given={"kind": int(TxKind.LEAVE), **sealed, "statement": LeaveStatement(federation, _JOINER, 1)},
+            given={"kind": 4, **sealed, "statement": LeaveStatement(federation, _JOINER, 1)},
             out={"transaction": leave_tx(federation, _JOINER, 1, JOINER_QUEEN)},
         ),
         Vector(
             name="RESIGN",
             about="A member gives up its vote.",
-            given={"kind": int(TxKind.RESIGN), **sealed, "statement": ResignStatement(federation, _JOINER, 1, 3)},
+            given={"kind": 15, **sealed, "statement": ResignStatement(federation, _JOINER, 1, 3)},
             out={"transaction": resign_tx(federation, _JOINER, 1, 3, JOINER_QUEEN)},
         ),
     ]
@@ -240,25 +239,25 @@ def _successions() -> Sequence[Vector]:
         Vector(
             name="FAILOVER",
             about="A backup takes over from a queen that is suspended: no accusations.",
-            given={"kind": int(TxKind.FAILOVER), **sealed, "statement": failover, "accusations": []},
+            given={"kind": 10, **sealed, "statement": failover, "accusations": []},
             out={"transaction": failover_tx(failover, JOINER_QUEEN)},
         ),
         Vector(
             name="ELIGIBLE",
             about="A queen lists the backups that may take over.",
-            given={"kind": int(TxKind.ELIGIBLE), **sealed, "statement": eligible},
+            given={"kind": 16, **sealed, "statement": eligible},
             out={"transaction": eligible_tx(eligible, JOINER_QUEEN)},
         ),
         Vector(
             name="RENEW",
             about="The root key says anew who may take over.",
-            given={"kind": int(TxKind.RENEW), "certificate": certificate},
+            given={"kind": 11, "certificate": certificate},
             out={"transaction": encode_tx(RenewTx(certificate))},
         ),
         Vector(
             name="EXPIRE",
             about="A certificate has ended, by the time of the block; nobody signs this.",
-            given={"kind": int(TxKind.EXPIRE), "swarm": _JOINER, "not_after_ms": CREATED_MS + YEAR_MS},
+            given={"kind": 12, "swarm": _JOINER, "not_after_ms": CREATED_MS + YEAR_MS},
             out={"transaction": encode_tx(ExpireTx(_JOINER, CREATED_MS + YEAR_MS))},
         ),
     ]

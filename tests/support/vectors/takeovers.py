@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from consensus.blocks import Core, TakeoverTx, TxKind, block_hash, encode_tx, make_certificate, sign_core, support
+from consensus.blocks import Core, TakeoverTx, block_hash, encode_tx, make_certificate, sign_core, support
 from consensus.chain import Chain, draft_takeover
 from tests.support.protocol_examples import QUEEN, ROOT
 from tests.support.vectors.form import Vector
@@ -28,7 +28,7 @@ def transaction() -> Vector:
     return Vector(
         name="TAKEOVER",
         about="The creator is ready to govern: the statement that it would send as SUPPORT.",
-        given={"kind": int(TxKind.TAKEOVER), "supports": [_support()]},
+        given={"kind": 13, "supports": [_support()]},
         out={"transaction": encode_tx(TakeoverTx((_support(),)))},
     )
 

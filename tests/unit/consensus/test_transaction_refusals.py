@@ -10,7 +10,6 @@ from consensus.blocks import (
     MAX_TX,
     PromoteTx,
     TermBumpTx,
-    TxKind,
     decode_tx,
     encode_tx,
     join_tx,
@@ -281,7 +280,7 @@ def test_only_a_transaction_that_was_once_valid_is_refused_as_stale(
     ("raw", "why"),
     [
         pytest.param(b"", "not CBOR", id="nothing"),
-        pytest.param(cbor.encode([1 + max(TxKind), b"x"]), "with a known kind", id="an unknown kind"),
+        pytest.param(cbor.encode([17, b"x"]), "with a known kind", id="an unknown kind"),
         pytest.param(cbor.encode([True, b"x"]), "with a known kind", id="a kind that only compares equal"),
         pytest.param(cbor.encode([1]), "with a known kind", id="no body"),
         pytest.param(cbor.encode([1, cbor.encode([])]), "not a JoinTx", id="an empty body"),

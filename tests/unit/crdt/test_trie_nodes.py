@@ -57,9 +57,9 @@ def test_a_bucket_splits_above_its_bound_and_collapses_again() -> None:
     trie = Trie(crowd("a", SPLIT))
     small = trie.root
     assert isinstance(trie.below(()), Bucket)
-    trie.put(path("b"), DIGEST)
+    trie.update({path("b"): DIGEST})
     assert isinstance(trie.below(()), Inner)
-    trie.remove(path("b"))
+    trie.update({path("b"): None})
     assert isinstance(trie.below(()), Bucket)
     assert trie.root == small
 
@@ -114,7 +114,7 @@ def test_an_absent_path_is_not_found_and_removing_it_changes_nothing(absent: byt
     trie = Trie(TWO_SIDES)
     root = trie.root
     assert trie.get(absent) is None
-    trie.remove(absent)
+    trie.update({absent: None})
     assert (trie.root, len(trie)) == (root, len(TWO_SIDES))
 
 

@@ -204,7 +204,6 @@ BOOKS = {
     "strangers": ("strangers", CAP),
     "contacts": ("contacts", CAP),
     "logs": ("logs", 4096),
-    "foreign peers": ("foreign", CAP),
     "clock samples for one link": ("samples", CLOCK_SAMPLES),
     "foreign roots": ("roots", MAX_ROOTS),
     "discovered non-members": ("held", MAX_HELD),
