@@ -73,6 +73,16 @@ class Failure:
     retry_after_s: float | None = None
     faults: Mapping[str, str] | None = None  # why each named part of the request was refused, such as a plan's steps
 
+    @staticmethod
+    def rejected(message: str) -> Failure:
+        """Return the failure of a valid request that the node's or the federation's state does not allow."""
+        return Failure(kind=FailureKind.REJECTED, message=message)
+
+    @staticmethod
+    def usage(message: str) -> Failure:
+        """Return the failure of a request that is itself invalid."""
+        return Failure(kind=FailureKind.USAGE, message=message)
+
 
 Outcome = Success | Failure
 

@@ -15,7 +15,7 @@ from collections.abc import Collection
 
 from consensus.chain import Chain
 from consensus.membership import MemberState
-from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.commands import Failure
 from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_SWARM
 from wire.ids import SwarmId
 
@@ -49,10 +49,9 @@ def ambiguity(chain: Chain, text: str) -> Failure | None:
     if _ID.fullmatch(text) or len(bearers := _bearers(chain, text)) < 2:
         return None
     ids = ", ".join(f"{one.hex()} ({_standing(chain, one)})" for one in bearers)
-    message = (
+    return Failure.usage(
         f"the name {text!r} is ambiguous because {len(bearers)} swarms have used it. Specify an ID instead: {ids}"
     )
-    return Failure(kind=FailureKind.USAGE, message=message)
 
 
 def no_member(chain: Chain, text: str) -> Failure | None:
@@ -64,7 +63,7 @@ def no_member(chain: Chain, text: str) -> Failure | None:
     is_known = swarm in chain.state.membership.everyone or swarm in chain.earlier_names
     why = f": that swarm {_standing(chain, swarm)}" if is_known else ""
     message = f"no federation member is named {text!r}{why}; current members: {', '.join(names)}"
-    return ambiguity(chain, text) or Failure(kind=FailureKind.USAGE, message=message)
+    return ambiguity(chain, text) or Failure.usage(message)
 
 
 def near_miss(text: str, names: Collection[str]) -> str:

@@ -74,7 +74,7 @@ class PlannedSwitch(Service):
             reason = f"that requires rules version {ELIGIBLE_BACKUPS}: see `zenmesh status`"
         elif not context.links.is_established(successor):
             reason = "it is not connected: start its node"
-        return Failure(kind=FailureKind.REJECTED, message=f"{_WHAT}: {reason}") if reason else None
+        return Failure.rejected(f"{_WHAT}: {reason}") if reason else None
 
     def _give_up(self, now: Instant, out: Outbox) -> None:
         message = "the backup has not taken over in time, so the switch is being cancelled: see `zenmesh backup list`"

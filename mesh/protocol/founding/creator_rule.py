@@ -67,7 +67,7 @@ class CreatorRule(Service):
             return None
         if self._governs():
             reason = "this swarm governs the federation alone, so the federation would end without it"
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
+            return Failure.rejected(f"{what}: {reason}")
         if self._creator() is None:
             name = self._context.chain.creator.name
             reason = f"{name}, which governs this federation, is unreachable: start its node"
@@ -125,22 +125,20 @@ class CreatorRule(Service):
         if self._context.chain.governed:
             return self._queens.admit(swarm, now, out, no_vote)
         if no_vote:
-            message = (
+            return Failure.rejected(
                 "while the creator governs alone, non-voting members can only join with a ticket: run `zenmesh invite"
                 " --no-vote`"
             )
-            return Failure(kind=FailureKind.REJECTED, message=message)
         request = self._waiting.pop(swarm, None)
         if request is None:
             names = ", ".join(sorted(self._waiting)) or "none"
-            message = f"no join request from {swarm!r} is pending on this node; pending requests: {names}"
-            return Failure(kind=FailureKind.USAGE, message=message)
+            return Failure.usage(f"no join request from {swarm!r} is pending on this node; pending requests: {names}")
         assert request.certificate is not None, "a pending request must have a certificate"
         transaction = join_tx(request.grant, request.certificate, request.join, approved=True)
         try:
             order(self._context, transaction, now, out)
         except RemoteError as error:
-            return Failure(kind=FailureKind.REJECTED, message=f"{swarm} cannot be admitted: {error.detail}")
+            return Failure.rejected(f"{swarm} cannot be admitted: {error.detail}")
         return Success(result=results.Admitted(admitted=swarm, state="admitted", height=self._context.chain.height))
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:

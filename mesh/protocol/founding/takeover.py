@@ -56,17 +56,17 @@ class Takeover(Service):
             return refusal
         context, chain = self._context, self._context.chain
         if later := self._names(link.swarm for link in ahead(context, now)):
-            return _rejected(
+            return Failure.rejected(
                 f"{what}: {later[0]} has newer blocks than this node; try again once this node has caught up"
             )
         supports = self._handover.supports()
         if not supports:
             remedy = "upgrade and start the members' nodes, and make sure that none sets `govern = false`"
-            return _rejected(f"{what}: no queen is ready to govern; {remedy}")
+            return Failure.rejected(f"{what}: no queen is ready to govern; {remedy}")
         try:
             block = draft_takeover(chain, supports)
         except RemoteError as error:
-            return _rejected(f"{what}: {error}")
+            return Failure.rejected(f"{what}: {error}")
         voters = roots(chain)
         members = chain.members()
         silent = [m.swarm for m in members if m.swarm != context.me.swarm and context.links.of_swarm(m.swarm) is None]
@@ -97,11 +97,11 @@ class Takeover(Service):
             block = bytes.fromhex(operation.block)
             rows = [bytes.fromhex(row) for row in operation.signatures]
         except ValueError:
-            return Failure(kind=FailureKind.USAGE, message=f"{what}: the block and signatures must be hexadecimal")
+            return Failure.usage(f"{what}: the block and signatures must be hexadecimal")
         try:
             chain.check_block(block)
         except RemoteError as error:
-            return _rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
+            return Failure.rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
         voters, core = roots(chain), chain.core(block_hash(block), view=0)
         signed = self._signed(what, voters, core, rows)
         if isinstance(signed, Failure):
@@ -117,7 +117,7 @@ class Takeover(Service):
         try:
             append(context, block, voters.certify(core, signed), out)
         except RemoteError as error:
-            return _rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
+            return Failure.rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
         governing = [validator.swarm for validator in chain.validators().validators]
         return Success(
             result=results.TakenOver(
@@ -138,12 +138,12 @@ class Takeover(Service):
             voter = voters.validator(swarm)
             if voter is None:
                 reason = "cannot sign because it is not a member of this federation: remove its signature"
-                return _rejected(f"{what}: {swarm.hex()} {reason}")
+                return Failure.rejected(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
                 reason = (
                     "was not made with its root key, or is for a different request: ask its operator to sign again"
                 )
-                return _rejected(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
+                return Failure.rejected(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
             signed[swarm] = signature
         return signed
 
@@ -152,19 +152,15 @@ class Takeover(Service):
         context, chain = self._context, self._context.chain
         creator = chain.creator
         if chain.governed:
-            return _rejected(f"{what}: the queens already govern this federation")
+            return Failure.rejected(f"{what}: the queens already govern this federation")
         if creator.swarm == context.me.swarm:
-            return _rejected(
+            return Failure.rejected(
                 f"{what}: this is the creator's node, which transfers governance automatically; see `zenmesh status`"
             )
         if context.links.of_swarm(creator.swarm) is not None:
             reason = "is reachable: let it transfer governance itself, or stop it permanently"
-            return _rejected(f"{what}: {creator.name}, which governs this federation, {reason}")
+            return Failure.rejected(f"{what}: {creator.name}, which governs this federation, {reason}")
         return None
 
     def _names(self, swarms: Iterable[SwarmId | None]) -> list[str]:
         return sorted(self._context.name_of(swarm) for swarm in swarms if swarm is not None)
-
-
-def _rejected(message: str) -> Failure:
-    return Failure(kind=FailureKind.REJECTED, message=message)

@@ -71,10 +71,9 @@ class DecisionFeed(Service):
         outcomes = list(standing.outcomes.values())
         if standing.forgotten != ZERO_DIGEST and since <= outcomes[0].height:  # a part of that block may be gone
             first = outcomes[0].height + 1
-            message = (
+            return Failure.rejected(
                 f"the federation only keeps its last {len(outcomes)} decisions: follow from height {first} or later"
             )
-            return Failure(kind=FailureKind.REJECTED, message=message)
         rows: list[results.FollowedDecision] = []
         for height, decided in groupby(outcomes, lambda outcome: outcome.height):
             if height >= since and len(rows) < PAGE:
@@ -84,7 +83,5 @@ class DecisionFeed(Service):
                 ]
                 since = height + 1
         if not rows and (why := self._end()):
-            return Failure(
-                kind=FailureKind.REJECTED, message=f"this node will not receive any further decisions: {why}"
-            )
+            return Failure.rejected(f"this node will not receive any further decisions: {why}")
         return Success(result=results.FollowedDecisions(decisions=rows, next=since))

@@ -7,7 +7,7 @@ from consensus.governance.proposals import BallotBody, Proposal, ProposalId
 from consensus.governance.state import CUSTOM_ACTIONS, OpenProposal
 from consensus.governance.state import Outcome as Decision
 from consensus.governance.tally import Status, count
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.commands import Failure, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.governance import deferred, proofs
 from mesh.protocol.governance.ballots import cast_on
@@ -82,11 +82,10 @@ def find(context: Context, beginning: str) -> Outcome:
     standing = context.chain.standing
     found = [outcome.proposal.id for outcome in outcomes_by_prefix(context, beginning)]
     if len(found) == 1 and standing.outcomes[found[0]].height < context.chain.first:
-        message = (
+        return Failure.rejected(
             "cannot prove this decision: this node synced from a checkpoint and has no blocks before height"
             f" {context.chain.first}. Run the command on another member's node"
         )
-        return Failure(kind=FailureKind.REJECTED, message=message)
     if len(found) == 1:
         return Success(result=proofs.document(context.chain, found[0]))
     if found:
@@ -95,7 +94,7 @@ def find(context: Context, beginning: str) -> Outcome:
         message = f"proposal {beginning!r} has not been decided yet: see `zenmesh proposals`"
     else:
         message = f"no stored decision has an ID starting with {beginning!r}: run `zenmesh decisions` to list them"
-    return Failure(kind=FailureKind.USAGE, message=message)
+    return Failure.usage(message)
 
 
 def undecided_by_prefix(context: Context, prefix: str) -> list[ProposalId]:

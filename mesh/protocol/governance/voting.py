@@ -207,7 +207,7 @@ class Voting(Service):
         chain = self._context.chain
         needs_adoption = command.subject == Subject.CUSTOM and chain.standing.protocol_version < CUSTOM_ACTIONS
         if reason:
-            self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {reason}", out)
+            out.reply(request_id, Failure.rejected(f"cannot create the proposal: {reason}"))
             return
         try:
             subject = Subject(command.subject)
@@ -217,9 +217,9 @@ class Voting(Service):
             details = command.details if subject is Subject.CUSTOM else with_swarm_ids(chain, command.details)
             opened = self.open(subject, command.action, details, command.deadline_s, now, out)
         except (UsageError, ValueError) as error:
-            self._fail(request_id, FailureKind.USAGE, f"cannot create the proposal: {error}", out)
+            out.reply(request_id, Failure.usage(f"cannot create the proposal: {error}"))
         except (RemoteError, Overloaded) as error:
-            self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {error}", out)
+            out.reply(request_id, Failure.rejected(f"cannot create the proposal: {error}"))
         else:
             self._waiters.promise(request_id, opened, command, now)
 
@@ -247,7 +247,7 @@ class Voting(Service):
                 self._submit(adoption, then, out)
             except (RemoteError, Overloaded) as error:
                 out.notify(deferred.log_entry(body.proposal, None))
-                self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {error}", out)
+                out.reply(request_id, Failure.rejected(f"cannot create the proposal: {error}"))
             else:
                 self._waiters.promise(request_id, body.proposal, command, then)
 
@@ -344,8 +344,7 @@ class Voting(Service):
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
         if (size := len(command.reason.encode())) > MAX_REASONING:
-            message = f"the reason is {size} bytes, which exceeds the limit of {MAX_REASONING}"
-            return Failure(kind=FailureKind.USAGE, message=message)
+            return Failure.usage(f"the reason is {size} bytes, which exceeds the limit of {MAX_REASONING}")
         if obstacle := self._obstacle(now):
             return not_now("no vote was cast", obstacle)
         if (no_quorum := reach(self._context, now).refusal) and not command.keep:
@@ -357,7 +356,7 @@ class Voting(Service):
                 return Success(result=_voted(decided, choice, command))
             proposal, shown = self._find_open(command.proposal)
         except UsageError as error:
-            return Failure(kind=FailureKind.USAGE, message=f"no vote was cast: {error}")
+            return Failure.usage(f"no vote was cast: {error}")
         said = self._own_choice(proposal.id)
         reason = self._no_vote()
         if not reason and self._driver.abstaining:
@@ -380,7 +379,7 @@ class Voting(Service):
         except (RemoteError, Overloaded) as error:
             reason = str(error)
         if reason:
-            return Failure(kind=FailureKind.REJECTED, message=f"no vote was cast: {reason}")
+            return Failure.rejected(f"no vote was cast: {reason}")
         result = _voted(shown.id, choice, command)
         if rules := decisions.adopted_rules(self._context, proposal):
             result["adopts_rules"] = rules
@@ -392,7 +391,7 @@ class Voting(Service):
         """Propose giving `member` voting rights, and vote in favour of that proposal."""
         context, what = self._context, "cannot grant a vote"
         if reason := self._no_vote() or quorum_loss(context, now):
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
+            return Failure.rejected(f"{what}: {reason}")
         if failure := self.sponsor(what, "set_weight", {"swarm": member.swarm.hex(), "weight": 1}, now, out):
             return failure
         result: results.Admitted = {
@@ -414,7 +413,7 @@ class Voting(Service):
         try:
             opened = self.open(Subject.FEDERATION_POLICY, action, details, deadline_s, now, out)
         except (RemoteError, Overloaded) as error:
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {error}")
+            return Failure.rejected(f"{what}: {error}")
         outcome = self.vote(Vote(proposal=opened.hex(), choice=Choice.APPROVE.name), now, out)
         return outcome if isinstance(outcome, Failure) else None
 
@@ -431,7 +430,7 @@ class Voting(Service):
                 "non-voting members require a newer rules version: each voter must run `zenmesh federation upgrade`"
                 " once"
             )
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
+            return Failure.rejected(f"{what}: {why}")
         details = {"version": NON_VOTERS}
         return self.refusal(what, now) or self.sponsor(what, "set_protocol_version", details, now, out)
 
@@ -784,9 +783,6 @@ class Voting(Service):
         mine = self._ballots.get(proposal)
         if mine is not None and (entry is None or self._context.me.swarm not in entry.ballots):
             self._driver.submit(mine, now, out)
-
-    def _fail(self, request_id: int, kind: FailureKind, message: str, out: Outbox) -> None:
-        out.reply(request_id, Failure(kind=kind, message=message))
 
 
 def _voted(proposal: bytes, choice: Choice, command: Vote) -> results.Voted:

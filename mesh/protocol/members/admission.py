@@ -101,7 +101,7 @@ class Admission(Service):
     def _join(self, command: Join, now: Instant, out: Outbox) -> Outcome:
         name = self._context.chain.genesis.name
         message = f"this node is already a member of {name!r}; run `zenmesh join` to see how to switch federations"
-        return Failure(kind=FailureKind.REJECTED, message=message)
+        return Failure.rejected(message)
 
     # tickets
 

@@ -542,9 +542,9 @@ class Joiner:
         try:
             intent = parse_intent(operation)
         except UsageError as error:
-            return Failure(kind=FailureKind.USAGE, message=str(error))
+            return Failure.usage(str(error))
         if intent.ticket and intent.ticket.expires_ms <= self._wall.ms:
-            return Failure(kind=FailureKind.REJECTED, message=EXPIRED)
+            return Failure.rejected(EXPIRED)
         self._targets.clear()
         self._begin(intent)
         return Success(result=self._progress.row(self._progress.reason))

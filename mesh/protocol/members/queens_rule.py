@@ -18,7 +18,7 @@ from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from consensus.governance.tally import Status
 from consensus.tickets import is_fleet_ticket, peek_grant
 from consensus.transactions import NeedsVote, withholds_vote
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
+from mesh.protocol.commands import Failure, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.service import Service
@@ -113,17 +113,16 @@ class QueensRule(Service):
         member = context.chain.member_by_name(swarm)
         if member is not None and no_vote:
             message = f"{swarm} is already a member. To remove its vote, run `zenmesh federation demote {swarm}`"
-            return Failure(kind=FailureKind.REJECTED, message=message)
+            return Failure.rejected(message)
         if swarm not in waiting and member is not None and context.chain.against_vote(member.swarm):
             if refusal := self._voting.refusal("cannot grant a vote", now):
                 return refusal
             return self._voting.give_vote(member, now, out)
         if swarm not in waiting:
-            message = (
+            return Failure.usage(
                 f"no request from {swarm!r} is waiting for this swarm's vote; pending requests:"
                 f" {', '.join(waiting) or 'none'}"
             )
-            return Failure(kind=FailureKind.USAGE, message=message)
         if refusal := self._voting.refusal("cannot admit the swarm", now):
             return refusal
         approve = self._approve_without_vote if no_vote else self._approve

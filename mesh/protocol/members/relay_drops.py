@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from crdt.ops import Op, OpKind
-from mesh.protocol.commands import DropRelay, Failure, FailureKind, not_now
+from mesh.protocol.commands import DropRelay, Failure, not_now
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.discovery.relays import DROPPED, Relays
 from mesh.protocol.outbox import Outbox
@@ -37,7 +37,7 @@ class RelayDrops(Service):
         if len(named) != 1:
             choices = ", ".join(dict.fromkeys(named or (relay.name for relay in known))) or "none"
             problem = "several relays have that name; specify one of these peer IDs" if named else _UNKNOWN
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{problem}: {choices}"))
+            out.reply(request_id, Failure.usage(f"{problem}: {choices}"))
         elif reason := self._signing.read_only_reason(now):
             out.reply(request_id, not_now("cannot drop the relay", reason))
         else:

@@ -99,7 +99,7 @@ class Terms(Service):
         what = f"{me.name} cannot leave" if leaves else f"{me.name} cannot give up its vote"
         if self._is_done(command):
             message = f"{me.name} has already left the federation" if leaves else f"{me.name} has no vote"
-            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
+            out.reply(request_id, Failure.rejected(message))
         elif refusal := self._refusal(what, self._transaction_for(command), now):
             out.reply(request_id, refusal)
         elif context.chain.governed and not remain_a_quorum(context, {me.swarm: MemberState.LEFT}, now):
@@ -116,7 +116,7 @@ class Terms(Service):
         try:
             certificate = bytes.fromhex(command.certificate)
         except ValueError:
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it must be hexadecimal"))
+            out.reply(request_id, Failure.usage(f"{what}: it must be hexadecimal"))
             return
         if refusal := self._refusal(what, encode_tx(RenewTx(certificate)), now) or self._overwrites(certificate):
             out.reply(request_id, refusal)
@@ -130,11 +130,10 @@ class Terms(Service):
         former = {term.peer for term in member.terms.values()} - {backup.peer for backup in member.backups}
         for backup in parse_member_cert(certificate, context.federation, context.verify).body.backups:
             if backup.peer in former:
-                message = (
+                return Failure.rejected(
                     f"{backup.peer} was a queen of this swarm, and a copy would overwrite work that only it has: keep"
                     " its home, and create a new one with `zenmesh init --backup-of`"
                 )
-                return Failure(kind=FailureKind.REJECTED, message=message)
         return None
 
     def _refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
@@ -145,7 +144,7 @@ class Terms(Service):
                 return refusal
             self._context.chain.check_transaction(transaction, self._context.chain_ms(now))
         except RemoteError as error:
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {error}")
+            return Failure.rejected(f"{what}: {error}")
         return None
 
     def _wait(self, request_id: int, request: bytes | Leave | Resign, now: Instant) -> None:

@@ -11,7 +11,7 @@ from functools import partial
 from msgspec import Struct
 
 from consensus.tickets import PREFIX, Grant, parse_ticket, peek_grant
-from mesh.protocol.commands import Failure, FailureKind, ListTickets, Outcome, RevokeTicket, Success, not_now
+from mesh.protocol.commands import Failure, ListTickets, Outcome, RevokeTicket, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.revocations import has_revoked, revocation
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
@@ -115,14 +115,14 @@ class Tickets(Service):
         try:
             ticket_id = self._find(command.ticket, now)
         except UsageError as error:
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{_NOT_REVOKED}: {error}"))
+            out.reply(request_id, Failure.usage(f"{_NOT_REVOKED}: {error}"))
             return
         if self._is_used(ticket_id):
             why = (
                 "it has already been used. Run `zenmesh members` to see whom you invited, and `zenmesh federation"
                 " expel` to remove a member"
             )
-            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"{_NOT_REVOKED}: {why}"))
+            out.reply(request_id, Failure.rejected(f"{_NOT_REVOKED}: {why}"))
             return
         on_written = partial(self._revoked, ticket_id)
         self._writer.submit(

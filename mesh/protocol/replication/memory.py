@@ -89,12 +89,12 @@ def _finite(text: str) -> float:
 def put_op(operation: MemoryPut) -> Op | Failure:
     """Return the op that writes one value, or a failure if the key or value is invalid."""
     if not operation.key:
-        return Failure(kind=FailureKind.USAGE, message="the key must not be empty")
+        return Failure.usage("the key must not be empty")
     try:
         parse_json(operation.value)
     except ValueError as error:
         text = f"the value is not valid JSON ({error}): strings must be quoted, for example '\"hello\"'"
-        return Failure(kind=FailureKind.USAGE, message=text)
+        return Failure.usage(text)
     return Op(collection=COLLECTION, key=operation.key, kind=OpKind.PUT, value=operation.value, observed=())
 
 
@@ -187,5 +187,5 @@ def find_swarm(text: str, context: Context) -> SwarmId | Failure:
     if member is None:
         names = ", ".join(m.name for m in context.chain.members())
         message = f"no member is named {text!r}; current members: {names}"
-        return ambiguity(context.chain, text) or Failure(kind=FailureKind.USAGE, message=message)
+        return ambiguity(context.chain, text) or Failure.usage(message)
     return member.swarm

@@ -84,7 +84,7 @@ class Publishing(Service):
         array = b"[%b]" % command.value if isinstance(command, PublishMessage) else command.values
         arrays = _validate(command.topic, array, isinstance(command, PublishMessages))
         if isinstance(arrays, str):
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=arrays))
+            out.reply(request_id, Failure.usage(arrays))
         elif self._queued_bytes > self._context.config.max_queued_publish_bytes:
             out.reply(request_id, not_now("cannot publish", "too many messages are queued", FailureKind.BUSY))
         else:
@@ -120,7 +120,7 @@ class Publishing(Service):
         if (reason := self._signing.read_only_reason(now)) or not self._context.signing:
             return not_now("cannot publish", reason)
         if self._context.chain.standing.write_limit(self._context.me.swarm):
-            return Failure(kind=FailureKind.REJECTED, message=Coded(Code.MEMORY_CLOSED, _NO_WRITE))
+            return Failure.rejected(Coded(Code.MEMORY_CLOSED, _NO_WRITE))
         return None
 
     def _append(self, requests: list[_Request], now: Instant, out: Outbox) -> Failure | None:
@@ -134,7 +134,7 @@ class Publishing(Service):
             seq = self._writer.write([*deletions, *puts], now, out, any(one.replicated for one in requests))
         except UsageError as error:
             message = f"cannot publish: this swarm's memory is full ({error}): remove some keys"
-            return Failure(kind=FailureKind.REJECTED, message=Coded(Code.MEMORY_CLOSED, message))
+            return Failure.rejected(Coded(Code.MEMORY_CLOSED, message))
         for request in requests:
             receipt = results.Published(
                 topic=request.topic,

@@ -198,7 +198,7 @@ class SharedMemory(Service):
             return
         kind, op, finish = self._build_op(operation, current)
         if self._context.chain.standing.write_limit(self._context.me.swarm):
-            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"cannot write: {_NO_WRITE}"))
+            out.reply(request_id, Failure.rejected(f"cannot write: {_NO_WRITE}"))
             return
         encode_op(op)
         if current not in (None, kind):
@@ -308,7 +308,7 @@ def _answered(handler: OnCommand) -> OnCommand:
         try:
             handler(request_id, operation, now, out)
         except UsageError as error:
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=str(error)))
+            out.reply(request_id, Failure.usage(str(error)))
 
     return handle
 

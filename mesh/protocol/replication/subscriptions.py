@@ -20,7 +20,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from crdt.ops import Author, decode_entry
-from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, at_most, operation
+from mesh.protocol.commands import Failure, ServiceOperation, at_most, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.lifecycle import Lifecycle
@@ -94,7 +94,7 @@ class Subscriptions(Service):
             try:
                 cursor.load(command.cursor)
             except ValueError as error:
-                out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"invalid cursor: {error}"))
+                out.reply(request_id, Failure.usage(f"invalid cursor: {error}"))
                 return
         request = _Request(command.prefix, cursor, is_expanded=command.cursor is None)
         self._polls.serve(request_id, partial(self._read, request), command.wait_s, now, out)

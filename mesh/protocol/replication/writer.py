@@ -115,7 +115,7 @@ class Writer(Service):
         """Queue a write. Its request is answered when the write is flushed."""
         if len(self._pending) >= self._context.config.max_pending_ops:
             message = "too many writes are waiting for the disk: try again shortly"
-            out.reply(write.request_id, _failure(FailureKind.FAILED, message, 0.2))
+            out.reply(write.request_id, Failure(kind=FailureKind.FAILED, message=message, retry_after_s=0.2))
             return
         self._pending.append(write)
         self._pending_bytes += _weight(write.op)
@@ -143,7 +143,7 @@ class Writer(Service):
         while self._pending:
             message = f"cannot write: {reason}"
             write = self._pending.popleft()
-            out.reply(write.request_id, _failure(FailureKind.REJECTED, message))
+            out.reply(write.request_id, Failure.rejected(message))
         self._pending_bytes = 0
 
     def flush_all(self, now: Instant, out: Outbox) -> None:
@@ -267,7 +267,7 @@ class Writer(Service):
         elif first.call and first.op.kind in REMOVALS:
             self._write_batch([replace(first, call=None)], now, out)
         else:
-            out.reply(first.request_id, _failure(FailureKind.REJECTED, str(error)))
+            out.reply(first.request_id, Failure.rejected(str(error)))
 
     def _answer_durable(self, write: Write, author: Author, seq: int, now: Instant, out: Outbox) -> None:
         key = write.op.key
@@ -351,7 +351,7 @@ class Writer(Service):
             f"{waiting.what} was saved on this node (record {waiting.seq}), but too few other members confirmed it"
             " before the timeout. It will be replicated as soon as they are reachable: see `zenmesh peers`."
         )
-        out.reply(waiting.request_id, _failure(FailureKind.NO_QUORUM, message, 5.0))
+        out.reply(waiting.request_id, Failure(kind=FailureKind.NO_QUORUM, message=message, retry_after_s=5.0))
 
 
 def _ops(writes: Sequence[Write], stamp: int) -> list[Op]:
@@ -368,7 +368,3 @@ def _ops(writes: Sequence[Write], stamp: int) -> list[Op]:
 
 def _weight(op: Op) -> int:
     return len(op.value or b"") + len(op.key)
-
-
-def _failure(kind: FailureKind, message: str, retry_after_s: float | None = None) -> Failure:
-    return Failure(kind=kind, message=message, retry_after_s=retry_after_s)

@@ -405,11 +405,10 @@ class FleetNewcomer:
         if isinstance(operation, GetPeers):
             return Success(result=results.Peers(peers=peers(targets)))
         if isinstance(operation, Join):
-            message = (
+            return Failure.rejected(
                 "this node is joining with a fleet secret. To join with a ticket instead, stop it first with `zenmesh"
                 " down`"
             )
-            return Failure(kind=FailureKind.REJECTED, message=message)
         if not isinstance(operation, GetStatus):
             return Failure(kind=FailureKind.NOT_MEMBER, message=f"this node has no federation yet: {wait.reason}")
         shown = status(

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
-from mesh.protocol.commands import AdmitPairing, Failure, FailureKind, Invite, Outcome, Success
+from mesh.protocol.commands import AdmitPairing, Failure, Invite, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnCommand, Service, reply_immediately
 from mesh.protocol.governance.voting import Secrets
@@ -144,12 +144,11 @@ class PairingRequests(Service):
         wanted = command.swarm, command.code
         peers = [peer for peer, one in self._revealed.items() if (one.parties.newcomer, one.code) == wanted]
         if len(peers) != 1:
-            message = (
+            return Failure.rejected(
                 f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. If the"
                 " joining node shows this code, the request has expired or reached a different machine. The joining"
                 " node's operator must answer no at the prompt and try again"
             )
-            return Failure(kind=FailureKind.REJECTED, message=message)
         pairing = self._revealed[peers[0]]
         if not pairing.ticket:
             invitation = self._make_ticket(Invite(no_vote=command.no_vote), now, out)
@@ -159,9 +158,7 @@ class PairingRequests(Service):
             pairing.no_vote = command.no_vote
         if command.no_vote and not pairing.no_vote:
             remedy = "Once it has joined, it can give up its vote with `zenmesh federation demote`"
-            return Failure(
-                kind=FailureKind.REJECTED, message=f"{command.swarm} has already received its ticket. {remedy}"
-            )
+            return Failure.rejected(f"{command.swarm} has already received its ticket. {remedy}")
         self._keep(peers[0], now)  # the newcomer may not have confirmed the code yet
         invited = cast(results.Invitation, pairing.invitation)
         result: results.PairingAdmitted = {
