@@ -117,6 +117,7 @@ STRUCTS["EligibleBackups"] = snapshot.EligibleBackups
 STRUCTS["Written"] = streams.Written
 STRUCTS |= {"Awaited": agent_io.Awaited, "StepQuestion": agent_io.StepQuestion, "RunTrace": agent_io.RunTrace}
 STRUCTS["Words"] = agent_io.SteeringMessage
+del STRUCTS["LogPosition"]  # a base class, whose fields are in the layouts of its subclasses
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)
 _FENCE = re.compile(r"^```layout\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -54,6 +54,7 @@ def test_an_arriving_batch_gets_its_status_and_changes_the_state_only_if_applied
     receipt = replica.receive(writer.batches[arrives - 1])
     assert receipt == Receipt(status, writer.author, arrives)
     assert sum(row.seq for row in replica.rows()) == seq
+    assert replica.tip(writer.author) == next(((row.seq, row.hash) for row in replica.rows()), (0, bytes(32)))
     assert (whole_picture(replica) == before) is (status is not ReceiptStatus.APPLIED)
 
 
