@@ -121,7 +121,7 @@ def test_an_absent_path_is_not_found_and_removing_it_changes_nothing(absent: byt
 def test_a_copy_is_independent() -> None:
     trie = Trie(TWO_SIDES)
     copy, root = trie.copy(), trie.root
-    copy.put(path("4"), DIGEST)
+    copy.update({path("4"): DIGEST})
     copy.remove(path("22"))
     assert (trie.root, len(trie)) == (root, len(TWO_SIDES))
     assert copy.get(path("4")) == DIGEST
