@@ -129,7 +129,13 @@ def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.Op
     tally = count(entry.ballots, chain.validators(), excluded_voter(entry.proposal.body))
     row: results.OpenProposal = {
         "proposer": proofs.name_of(chain, entry.proposal.proposer),
-        **facts,
+        "proposal": facts["proposal"],
+        "proposer_id": facts["proposer_id"],
+        "subject": facts["subject"],
+        "action": facts["action"],
+        "details": facts["details"],
+        "created_ms": facts["created_ms"],
+        "deadline_ms": facts["deadline_ms"],
         "status": Status.OPEN.value,
         "height": entry.height,
         "ballots": {proofs.name_of(chain, swarm): proofs.choice_name(one) for swarm, one in entry.ballots.items()},

@@ -122,6 +122,6 @@ def test_a_copy_is_independent() -> None:
     trie = Trie(TWO_SIDES)
     copy, root = trie.copy(), trie.root
     copy.update({path("4"): DIGEST})
-    copy.remove(path("22"))
+    copy.update({path("22"): None})
     assert (trie.root, len(trie)) == (root, len(TWO_SIDES))
     assert copy.get(path("4")) == DIGEST
