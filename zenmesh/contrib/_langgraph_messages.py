@@ -14,6 +14,7 @@ from langgraph.constants import TAG_NOSTREAM
 from langgraph.graph.message import push_message
 from langgraph.pregel._messages import StreamMessagesHandler
 
+from zenmesh.agent.common.variables import setting
 from zenmesh.agent.conversion.parts import ABSENT
 from zenmesh.agent.conversion.round_trip import copy_if_plain
 from zenmesh.agent.conversion.typed_json import PLAIN, to_json
@@ -50,13 +51,8 @@ def load_message(source: str, stored: Any) -> Any:
 @contextmanager
 def recording_responses() -> Iterator[list[Any]]:
     """Collect the responses inside a tool or a node. A replay that skips it must send them."""
-    responses: list[Any] = []
-    token = _RECORDINGS.set((*_RECORDINGS.get(), responses))
-    try:
+    with setting(_RECORDINGS, (*_RECORDINGS.get(), responses := list[Any]())):
         yield responses
-    finally:
-        with suppress(ValueError):  # the garbage collector closes a coroutine in another context
-            _RECORDINGS.reset(token)
 
 
 def stream_response(stored: Any, *, is_replayed: bool) -> None:

@@ -20,6 +20,7 @@ from langgraph.store.base.batch import AsyncBatchedBaseStore
 from langgraph.store.memory import InMemoryStore
 
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib._results import decode_result, encode_result
@@ -74,12 +75,9 @@ async def _call(name: str, method: Callable[..., Any], bound: inspect.BoundArgum
         arguments["key"] = aliases.get(arguments["key"], arguments["key"])
 
     async def call() -> Any:
-        token = _INSIDE.set(True)
-        try:
+        with setting(_INSIDE, True):
             result = method(*bound.args, **bound.kwargs)
             return await result if is_async else result
-        finally:
-            _INSIDE.reset(token)
 
     if node is None or ENCLOSING_STEPS.get():  # a replay skips the calls inside a step anyway
         return await call()

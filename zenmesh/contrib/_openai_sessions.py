@@ -20,6 +20,7 @@ from agents.memory import OpenAIConversationsSession, SessionABC, SQLiteSession
 from agents.memory.session import _current_history_window
 
 from zenmesh.agent import Task
+from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import resolve_awaitable
 from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK
@@ -134,11 +135,8 @@ def _has_had_messages(session: Any) -> bool:
 
 
 async def _call_directly(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    token = _INSIDE.set(True)
-    try:
+    with setting(_INSIDE, True):
         return await resolve_awaitable(method(*args, **kwargs))
-    finally:
-        _INSIDE.reset(token)
 
 
 async def _read(session: Any, session_id: object, operation: Operation) -> Any:

@@ -20,6 +20,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, NoReturn
 
+from zenmesh.agent.common.variables import setting
 from zenmesh.codes import Code, Coded
 from zenmesh.contrib._objects import Encoder, Unstorable, is_open
 from zenmesh.contrib._snapshots import Snapshot, apply_changes, are_same
@@ -88,12 +89,8 @@ class SharedState:
         call.find_lost = watch_unrestored(call.before, settings)
         call.phase = "running"
         self._notify()
-        token = _ENCLOSING_CALL.set(call)
-        try:
+        with setting(_ENCLOSING_CALL, call):
             return await self._watch(call, body())
-        finally:
-            with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
-                _ENCLOSING_CALL.reset(token)
 
     def finish(self, call: ToolCall) -> dict[str, Any]:
         """Return the record of a call's changes, which is empty if there are none."""

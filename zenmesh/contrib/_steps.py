@@ -17,7 +17,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar
@@ -25,6 +25,7 @@ from typing import Any, NoReturn, TypeVar
 from zenmesh.agent import Failed, Task
 from zenmesh.agent.attempt.step_requests import Answer, Reply
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import Runner, run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
@@ -314,13 +315,8 @@ async def number_step(
 @contextmanager
 def reuse_responses(earlier: Sequence[Any]) -> Iterator[list[Any]]:
     """Answer model requests with the responses from an `earlier` run of the same code. Yield those of this run."""
-    responses: list[Any] = []
-    token = _RESPONSES.set((list(earlier), responses))
-    try:
+    with setting(_RESPONSES, (list(earlier), responses := list[Any]())):
         yield responses
-    finally:
-        with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
-            _RESPONSES.reset(token)
 
 
 def describe_request(agent: object, call_id: object = None) -> str:

@@ -14,8 +14,8 @@ import asyncio
 import copy
 import inspect
 import json
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial, wraps
@@ -23,6 +23,7 @@ from operator import attrgetter
 from typing import Any
 
 from zenmesh.agent import AnswerTimeout, Failed
+from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.wrapped_errors import unwrap_cause
 from zenmesh.agent.conversion.parts import ABSENT
 from zenmesh.agent.conversion.round_trip import copy_if_plain
@@ -296,11 +297,8 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             invoker = _FailureHandlingFunctionToolInvoker(
                 invoke_function, invoker._on_handled_error, function_tool=tool
             )
-        token = _USAGE.set(usage)
-        try:
+        with setting(_USAGE, usage):
             output = await invoker(context, text)
-        finally:
-            _USAGE.reset(token)
         is_default = (
             tool._use_default_failure_error_function or tool._failure_error_function is default_tool_error_function
         )
@@ -481,22 +479,14 @@ def _install() -> None:
             tool = durable_tool(tool) if is_stored else tool
         return await invoke(function_tool=tool, context=context, **options)
 
-    @contextmanager
-    def publishing(input: object, options: dict[str, Any]) -> Iterator[None]:
-        token = _RUN_CONTEXT.set(_find_context(input, options.get("context")))
-        try:
-            yield
-        finally:
-            _RUN_CONTEXT.reset(token)
-
     @wraps(run)
     async def run_in_context(self: object, starting_agent: object, input: object, **options: Any) -> Any:
-        with publishing(input, options):
+        with setting(_RUN_CONTEXT, _find_context(input, options.get("context"))):
             return await run(self, starting_agent, input, **_openai_sessions.wrap_session(options))
 
     @wraps(run_streamed)
     def stream_in_context(self: object, starting_agent: object, input: object, **options: Any) -> Any:
-        with publishing(input, options):
+        with setting(_RUN_CONTEXT, _find_context(input, options.get("context"))):
             return run_streamed(self, starting_agent, input, **_openai_sessions.wrap_session(options))
 
     AgentRunner.run, AgentRunner.run_streamed = run_in_context, stream_in_context
