@@ -59,6 +59,8 @@ _UNFINISHED_CLEANUP = (
     " this task"
 )
 
+_decode_options = msgspec.json.Decoder(dict[str, object]).decode
+
 
 class SubtaskSteps:
     """Answers the STEP requests that have a `subtask`. `Steps` has already checked that the sender holds the task."""
@@ -236,7 +238,7 @@ def _has_outcome(subtask: Task, caller: Task) -> bool:
 
 def _is_detached(call: SubtaskRequest) -> bool:
     try:
-        return msgspec.json.decode(call.options, type=dict[str, object]).get("detach") is True
+        return _decode_options(call.options).get("detach") is True
     except (ValueError, msgspec.MsgspecError, RecursionError):
         return False
 
@@ -251,7 +253,7 @@ def _options(task: Task, call: SubtaskRequest, key: str, also: frozenset[str] = 
         )
     try:
         check_value_depth(msgspec.json.decode(call.input))
-        options = msgspec.json.decode(call.options, type=dict[str, object])
+        options = _decode_options(call.options)
         if unknown := sorted(options.keys() - OPTIONS - also):
             raise ValueError(f"unknown option {unknown[0]!r}")
         options.pop("detach", None)
