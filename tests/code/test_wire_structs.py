@@ -22,7 +22,7 @@ EXACT = (
     *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType, inspect.StructType, inspect.Field),
 )
 # The structs of these modules are passed only in memory, and never encoded.
-_OF_THE_CORE = "events effects peers.relay_io members.fleet.notices members.pairing.orders core.notices"
+_OF_THE_CORE = "events effects peers.relay_io members.fleet.notices members.pairing.orders core.notices trace"
 _OF_LENDING = (
     "effects.agent_io effects.chunk_io effects.archive_io effects.call_io effects.check_io effects.notify_io"
     " effects.review_io commands.task_commands commands.plan_commands commands.review_commands"
