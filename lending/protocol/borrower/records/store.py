@@ -198,8 +198,15 @@ class TaskStore(Service):
             self._unarchived.pop(task.id, None)  # an inherited task replaces a cancelled one
             self._enter(task)
             self._note(task, now)
+            if task.ended and self._is_archived(task):  # its ARCHIVED record was lost, and `_totals` counts it
+                self._uncount(task.id)
         if self._totals.last_number or self._effects:
             self._write_by(now + ARCHIVE_WITHIN)  # the archive's size and age limits may have changed
+
+    def _is_archived(self, task: Task) -> bool:
+        with suppress(StoreError):
+            return self._archive is not None and bool(self._archive.heads(Search(prefix=task.id), 1))
+        return False
 
     def stop(self, now: Instant, out: Outbox) -> None:
         self.commit(now, out)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from lending.protocol.borrower.sessions.service import ShowSession
-from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.commands.task_commands import CountTasks, TaskRemove, TaskSubmit
 from lending.protocol.effects.agent_io import SubtaskRequest
 from lending.protocol.effects.archive_io import ArchiveWritten, Search
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
@@ -58,6 +58,17 @@ def test_the_journal_starts_at_the_last_complete_snapshot() -> None:
         *change(ChangeKind.RECORDS, b"d", large)[:-1],
     ]
     assert replay_journal(enumerate(entries, 5)) == [(8, large), (8, b"a"), (8, b"b"), (8, b"c")]
+
+
+def test_a_successor_counts_a_task_once_if_it_is_both_in_the_journal_and_in_the_archive() -> None:
+    fleet = shared_fleet()
+    fleet.wait(fleet.submit(key="refund", swarm=fleet.other))
+    fleet.sim.world.run_until(lambda: archived(fleet, fleet.leader))
+    successor = fleet.kill_leader()
+    assert archived(fleet, successor) == len(fleet.host(successor).borrower.store.unarchived()) == 1
+    assert fleet.ask(CountTasks(), at=successor)["tasks_done"] == 1
+    fleet.sim.world.run(2 * SECOND)
+    assert fleet.ask(CountTasks(), at=successor)["tasks_done"] == 1
 
 
 def test_a_successor_has_the_result_and_the_effects_of_an_archived_key() -> None:
