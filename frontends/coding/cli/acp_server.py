@@ -7,9 +7,7 @@ import stat
 from functools import partial
 from typing import Annotated
 
-import typer
-
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, option
 from frontends.cli.work.task_options import MaxUsdOption, ProjectOption
 from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import UsageError
@@ -18,12 +16,9 @@ from zenmesh import Client
 
 def acp(
     type_: Annotated[
-        str | None,
-        typer.Option(
-            "--type", metavar="TYPE", help="Use this agent type for new sessions, if several are available."
-        ),
+        str | None, option("--type TYPE", "Use this agent type for new sessions, if several are available.")
     ] = None,
-    to: Annotated[str | None, typer.Option(metavar="SWARM", help="Use this lender for new sessions.")] = None,
+    to: Annotated[str | None, option("--to SWARM", "Use this lender for new sessions.")] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,

@@ -13,10 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import node_of, warn
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.trust import ask_for_lender
 from frontends.coding.cli.user_settings import NoSettingsOption, offer_personal
@@ -39,24 +37,15 @@ PIPE_S = 3.0  # how long to wait for piped input if the command line also has a 
 def chat(
     words: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="TEXT", help="The first prompt. With --resume, you can put a conversation ID before the prompt."
-        ),
+        argument("TEXT", "The first prompt. With --resume, you can put a conversation ID before the prompt."),
     ] = None,
-    last: Annotated[
-        bool, typer.Option("--continue", "-c", help="Continue the latest conversation on this branch.")
-    ] = False,
-    resume: Annotated[
-        bool, typer.Option("--resume", "-r", help="Resume a conversation, by ID or from a list.")
-    ] = False,
-    print_: Annotated[bool, typer.Option("--print", "-p", help="Print the response to TEXT and exit.")] = False,
-    type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Use this agent type, if several are available.")
-    ] = None,
+    last: Annotated[bool, option("--continue -c", "Continue the latest conversation on this branch.")] = False,
+    resume: Annotated[bool, option("--resume -r", "Resume a conversation, by ID or from a list.")] = False,
+    print_: Annotated[bool, option("--print -p", "Print the response to TEXT and exit.")] = False,
+    type_: Annotated[str | None, option("--type TYPE", "Use this agent type, if several are available.")] = None,
     to: shared.ToOption = None,
     repo: Annotated[
-        str | None,
-        typer.Option("--repo", metavar="DIR", help="Send this directory. Default: the whole current repository."),
+        str | None, option("--repo DIR", "Send this directory. Default: the whole current repository.")
     ] = None,
     plan: shared.PlanOption = False,
     model: shared.ModelOption = None,
@@ -68,18 +57,15 @@ def chat(
     setup: shared.SetupOption = None,
     check: shared.CheckOption = None,
     max_usd: shared.MaxUsdOption = None,
-    apply: Annotated[bool, typer.Option("--apply", help="Merge the changes into your files. Requires -p.")] = False,
+    apply: Annotated[bool, option("--apply", "Merge the changes into your files. Requires -p.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
     from_: Annotated[
-        str | None,
-        typer.Option(
-            "--from", metavar="AGENT[:ID]", help=f"Import and continue a local {listed(MOVABLE)} conversation."
-        ),
+        str | None, option("--from AGENT[:ID]", f"Import and continue a local {listed(MOVABLE)} conversation.")
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="List what would be sent, without sending it.")] = False,
+    dry_run: Annotated[bool, option("--dry-run", "List what would be sent, without sending it.")] = False,
     *,
     options: TaskOptions,
     project: shared.ProjectOption = None,

@@ -6,11 +6,9 @@ import json
 from itertools import islice
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, show_text, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work.task_text import tokens
 from frontends.text.costs import cost_text, usd_cell
 from frontends.text.times import ago
@@ -20,10 +18,7 @@ from zenmesh.coding.presets import MOVABLE, listed
 
 _Conversation = Annotated[
     str,
-    typer.Argument(
-        metavar="ID",
-        help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
-    ),
+    argument("ID", "The ID of the conversation or of any of its turns. Default: the latest one in this directory."),
 ]
 
 TITLE = 40  # characters in the list
@@ -38,12 +33,8 @@ _COPIES = {
 
 
 def list_(
-    repo: Annotated[
-        str | None, typer.Option("--repo", metavar="DIR", help="Show only conversations for this directory.")
-    ] = None,
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=1, help="Show only the N most recent conversations.")
-    ] = 20,
+    repo: Annotated[str | None, option("--repo DIR", "Show only conversations for this directory.")] = None,
+    limit: Annotated[int, option("--limit N", "Show only the N most recent conversations.", min=1)] = 20,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -69,17 +60,12 @@ def export(
     conversation: _Conversation = "last",
     program: Annotated[
         str | None,
-        typer.Option(
-            "--for",
-            metavar="AGENT",
-            help=f"Export for this agent: {listed(MOVABLE)}. Default: the one used in the conversation.",
+        option(
+            "--for AGENT", f"Export for this agent: {listed(MOVABLE)}. Default: the one used in the conversation."
         ),
     ] = None,
     repo: Annotated[
-        str | None,
-        typer.Option(
-            "--repo", metavar="DIR", help="The directory to continue in. Default: the directory that was sent."
-        ),
+        str | None, option("--repo DIR", "The directory to continue in. Default: the directory that was sent.")
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -102,8 +88,7 @@ def _show_exported(result: Result) -> None:
 
 def dismiss(
     conversation: Annotated[
-        str,
-        typer.Argument(metavar="ID", help="The ID of the conversation, of any of its turns, or of a change request."),
+        str, argument("ID", "The ID of the conversation, of any of its turns, or of a change request.")
     ],
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -119,9 +104,7 @@ def dismiss(
 
 
 def rm(
-    conversation: Annotated[
-        str, typer.Argument(metavar="ID", help="The ID of the conversation or of any of its turns.")
-    ],
+    conversation: Annotated[str, argument("ID", "The ID of the conversation or of any of its turns.")],
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,

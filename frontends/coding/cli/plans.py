@@ -12,12 +12,10 @@ from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 import zenmesh
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import can_ask, clean, confirm, say, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work.task_options import ToOption
 from frontends.cli.work.task_progress import Bar
 from frontends.coding.cli import pull_requests as pulls
@@ -44,35 +42,28 @@ if TYPE_CHECKING:
 MAX_PRINTED_REASONS = 10  # the maximum number of rerun reasons to print
 SAME_INPUTS = "text, agent, files, rules, setup, check and earlier steps"
 
-PlanArgument = Annotated[
-    str, typer.Argument(metavar="NAME", help="The plan's name, as listed by `zenmesh plan list`.")
-]
+PlanArgument = Annotated[str, argument("NAME", "The plan's name, as listed by `zenmesh plan list`.")]
 
 
 def run(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The plan, as a TOML file.")],
+    file: Annotated[Path, argument("FILE", "The plan, as a TOML file.")],
     wait: Annotated[
         bool,
-        typer.Option(
-            "--wait",
-            help="Wait for the plan, then create its branches. Exit with 0 if all steps succeed, or 6 if not.",
+        option(
+            "--wait", "Wait for the plan, then create its branches. Exit with 0 if all steps succeed, or 6 if not."
         ),
     ] = False,
     dry_run: Annotated[
-        bool,
-        typer.Option("--dry-run", help="Validate the plan and show its order and maximum cost, without running it."),
+        bool, option("--dry-run", "Validate the plan and show its order and maximum cost, without running it.")
     ] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     keep_base: Annotated[
-        bool, typer.Option("--keep-base", help="Reuse the files from the last run, even if yours have changed since.")
+        bool, option("--keep-base", "Reuse the files from the last run, even if yours have changed since.")
     ] = False,
     pr: Annotated[
-        bool,
-        typer.Option(
-            "--pr", help="Wait for the plan, then push its branches and open or update their pull requests."
-        ),
+        bool, option("--pr", "Wait for the plan, then push its branches and open or update their pull requests.")
     ] = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
@@ -125,17 +116,10 @@ def cancel(
 
 
 def draft(
-    goal: Annotated[
-        str, typer.Argument(metavar="GOAL", help="What the plan should achieve. Use - to read standard input.")
-    ],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="Write the plan to this new file.")] = Path(
-        "plan.toml"
-    ),
+    goal: Annotated[str, argument("GOAL", "What the plan should achieve. Use - to read standard input.")],
+    out: Annotated[Path, option("--out FILE", "Write the plan to this new file.")] = Path("plan.toml"),
     type_: Annotated[
-        str | None,
-        typer.Option(
-            "--type", metavar="TYPE", help="Use this agent type to write the plan. Default: a coding agent."
-        ),
+        str | None, option("--type TYPE", "Use this agent type to write the plan. Default: a coding agent.")
     ] = None,
     to: ToOption = None,
     home: NodeOption = None,

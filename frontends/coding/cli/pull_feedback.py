@@ -10,11 +10,9 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypedDict
 
-import typer
-
 from frontends.cli.asking import node_of, print_json, warn
 from frontends.cli.console import say
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_options as shared
 from frontends.coding.cli import pull_requests as pulls
 from frontends.coding.cli.fix_publisher import CommittingPublisher
@@ -33,8 +31,7 @@ _NUMBER = re.compile(r"#?([1-9][0-9]{0,6})")  # eight digits are a task ID, as o
 _SEARCHED = 50  # the newest conversations that are searched for a pull request number
 
 IdArgument = Annotated[
-    str | None,
-    typer.Argument(metavar="ID", help="A pull request number, conversation or turn. Default: the current branch's."),
+    str | None, argument("ID", "A pull request number, conversation or turn. Default: the current branch's.")
 ]
 
 
@@ -130,14 +127,11 @@ def show(
 def fix(
     id_: IdArgument = None,
     trusted: Annotated[
-        list[str] | None,
-        typer.Option("--from", metavar="USER", help="Also send comments from this user, who has no write access."),
+        list[str] | None, option("--from USER", "Also send comments from this user, who has no write access.")
     ] = None,
-    internal: Annotated[bool, typer.Option("--internal", help="Also send GitLab's internal notes.")] = False,
-    again: Annotated[bool, typer.Option("--again", help="Also send comments that were already sent.")] = False,
-    type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="The agent type, if a new conversation is started.")
-    ] = None,
+    internal: Annotated[bool, option("--internal", "Also send GitLab's internal notes.")] = False,
+    again: Annotated[bool, option("--again", "Also send comments that were already sent.")] = False,
+    type_: Annotated[str | None, option("--type TYPE", "The agent type, if a new conversation is started.")] = None,
     max_usd: shared.MaxUsdOption = None,
     apply: shared.ApplyOption = False,
     pr: pulls.PrOption = False,

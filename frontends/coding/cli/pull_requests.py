@@ -12,10 +12,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, cast
 
-import typer
-
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import say
+from frontends.cli.options import option
 from frontends.coding.cli.task_branches import branch_row
 from frontends.text.controls import replace_control_chars
 from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
@@ -32,19 +31,14 @@ if TYPE_CHECKING:
 
 KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook", "removed", "private")
 
-PrOption = Annotated[bool, typer.Option("--pr", help="Push the branch, and open or update its pull request.")]
-DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open the pull request as a draft.")]
+PrOption = Annotated[bool, option("--pr", "Push the branch, and open or update its pull request.")]
+DraftOption = Annotated[bool, option("--pr-draft", "With --pr: open the pull request as a draft.")]
 BaseOption = Annotated[
-    str | None,
-    typer.Option("--pr-base", metavar="BRANCH", help="With --pr: the base branch, for example dev or upstream/main."),
+    str | None, option("--pr-base BRANCH", "With --pr: the base branch, for example dev or upstream/main.")
 ]
 AllowOption = Annotated[
     list[str] | None,
-    typer.Option(
-        "--pr-allow",
-        metavar="KIND",
-        help="With --pr: push despite warnings of the given kind (e.g., `ci`). Repeatable.",
-    ),
+    option("--pr-allow KIND", "With --pr: push despite warnings of the given kind (e.g., `ci`). Repeatable."),
 ]
 
 

@@ -6,11 +6,9 @@ import shlex
 import sys
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, home_of, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import say
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.coding.cli import pull_requests as pulls
 from frontends.coding.cli import review_text
 from frontends.coding.cli.task_changes import show_patch
@@ -22,19 +20,14 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 if TYPE_CHECKING:
     from zenmesh.coding.change_requests.proposal import Proposal
 
-ReviewArgument = Annotated[
-    str, typer.Argument(metavar="ID", help="The review ID or the request ID, or a prefix of either.")
-]
+ReviewArgument = Annotated[str, argument("ID", "The review ID or the request ID, or a prefix of either.")]
 CommentOption = Annotated[
-    str | None,
-    typer.Option(
-        "--comment", "-m", metavar="TEXT", help="Add a comment for the borrower. Use - to read standard input."
-    ),
+    str | None, option("--comment -m TEXT", "Add a comment for the borrower. Use - to read standard input.")
 ]
 
 
 def list_(
-    all_: Annotated[bool, typer.Option("--all", help="Include completed reviews.")] = False,
+    all_: Annotated[bool, option("--all", "Include completed reviews.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -45,16 +38,13 @@ def list_(
 
 def show(
     review: Annotated[
-        str | None,
-        typer.Argument(metavar="ID", help="The review ID or the request ID. Default: the oldest pending review."),
+        str | None, argument("ID", "The review ID or the request ID. Default: the oldest pending review.")
     ] = None,
-    patch: Annotated[bool, typer.Option("--patch", help="Print only the diff, for `git apply`.")] = False,
+    patch: Annotated[bool, option("--patch", "Print only the diff, for `git apply`.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    commits: Annotated[
-        bool, typer.Option("--commits", help="Print each of the agent's commits with its own diff.")
-    ] = False,
+    commits: Annotated[bool, option("--commits", "Print each of the agent's commits with its own diff.")] = False,
 ) -> None:
     """Show a review's request, check, cost, commits and diff."""
     from zenmesh.coding.change_requests.proposal import Proposal
@@ -91,8 +81,7 @@ def show(
 def accept(
     review: ReviewArgument,
     branch: Annotated[
-        str | None,
-        typer.Option("--branch", metavar="NAME", help="The name of the new branch. Default: zenmesh/SWARM-ID."),
+        str | None, option("--branch NAME", "The name of the new branch. Default: zenmesh/SWARM-ID.")
     ] = None,
     comment: CommentOption = None,
     home: NodeOption = None,

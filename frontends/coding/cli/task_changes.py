@@ -9,11 +9,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_json, print_result, warn
 from frontends.cli.console import on_terminal, say
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work.task_options import BranchOption, TaskArgument
 from frontends.coding.cli import pull_requests as pulls
 from frontends.coding.cli.task_branches import make_branch, show_branch
@@ -32,24 +30,17 @@ _COLOURS = {"+": "32", "-": "31", "@": "36"}
 _LONG_DIFF = 500  # lines; the start of a longer diff may have scrolled out of the terminal's history
 
 RepoOption = Annotated[
-    str | None,
-    typer.Option(
-        "--repo", metavar="DIR", help="The directory that contains your files. Default: the one they were sent from."
-    ),
+    str | None, option("--repo DIR", "The directory that contains your files. Default: the one they were sent from.")
 ]
 IncludeOption = Annotated[
     list[str] | None,
-    typer.Option(
-        "--include",
-        metavar="PATTERN",
-        help="Include new files that match this pattern, even if git ignores them. Repeatable.",
-    ),
+    option("--include PATTERN", "Include new files that match this pattern, even if git ignores them. Repeatable."),
 ]
 
 
 def diff(
     task: TaskArgument,
-    names: Annotated[bool, typer.Option("--names", help="List only the names of the changed files.")] = False,
+    names: Annotated[bool, option("--names", "List only the names of the changed files.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -80,9 +71,7 @@ def _show_diff(found: Task, repo: str | None, patterns: Sequence[str], *, names:
 
 
 def apply(
-    task: Annotated[
-        str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it. Optional with --undo.")
-    ] = None,
+    task: Annotated[str | None, argument("ID", "The task ID, or a prefix of it. Optional with --undo.")] = None,
     repo: RepoOption = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -90,20 +79,17 @@ def apply(
     branch: BranchOption = None,
     source: Annotated[
         str | None,
-        typer.Option(
-            "--from",
-            metavar="NAME",
-            help=(
-                "With --branch, take the commits from the agent's branch NAME instead of from the agent's current"
-                " branch."
-            ),
+        option(
+            "--from NAME",
+            "With --branch, take the commits from the agent's branch NAME instead of from the agent's current"
+            " branch.",
         ),
     ] = None,
     include: IncludeOption = None,
     conflicts: Annotated[
-        bool, typer.Option("--conflicts", help="Write git conflict markers where lines conflict, and exit with 1.")
+        bool, option("--conflicts", "Write git conflict markers where lines conflict, and exit with 1.")
     ] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Undo the last apply, keeping your later edits.")] = False,
+    undo: Annotated[bool, option("--undo", "Undo the last apply, keeping your later edits.")] = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,

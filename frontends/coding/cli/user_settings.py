@@ -6,17 +6,16 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from frontends.cli.asking import warn
 from frontends.cli.console import say
+from frontends.cli.options import option
 from wire.text import counted
 
 if TYPE_CHECKING:
     from zenmesh.client.settings_file import UserSettings
 
 NoSettingsOption = Annotated[
-    bool, typer.Option("--no-settings", help="Ignore your settings file, including its defaults and personal files.")
+    bool, option("--no-settings", "Ignore your settings file, including its defaults and personal files.")
 ]
 
 

@@ -10,11 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from frontends.cli.asking import Result, node_of, print_result, warn, write_new
 from frontends.cli.console import say, show_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, argument, option
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.tasks import SILENT_S
@@ -37,16 +35,14 @@ LOG_LINES = 30
 LOOK_S = 0.2
 CANNOT_START = (126, 127)  # the shell's exit statuses for a program that is missing or not executable
 
-DirectoryArgument = Annotated[
-    str, typer.Argument(metavar="[DIR]", help="The project directory. Default: the current directory.")
-]
+DirectoryArgument = Annotated[str, argument("[DIR]", "The project directory. Default: the current directory.")]
 
 
 def init(
     directory: DirectoryArgument = ".",
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the generated file without writing it.")] = False,
+    dry_run: Annotated[bool, option("--dry-run", "Print the generated file without writing it.")] = False,
     as_json: JsonOption = False,
-    image: Annotated[bool, typer.Option("--image", help="Use the dev container's image and commands.")] = False,
+    image: Annotated[bool, option("--image", "Use the dev container's image and commands.")] = False,
 ) -> None:
     """Generate a .zenmesh.toml from the project's lock files.
 
@@ -80,13 +76,11 @@ def check(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Run the test on a lender of this agent type.")
-    ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Run the test on this lender.")] = None,
+    type_: Annotated[str | None, option("--type TYPE", "Run the test on a lender of this agent type.")] = None,
+    to: Annotated[str | None, option("--to SWARM", "Run the test on this lender.")] = None,
     history: shared.HistoryOption = False,
     allow: Annotated[
-        bool, typer.Option("--allow", help="Allow your local checks of this repository to use its hosts and tools.")
+        bool, option("--allow", "Allow your local checks of this repository to use its hosts and tools.")
     ] = False,
 ) -> int:
     """Test the project's setup and check without a model.
