@@ -390,7 +390,7 @@ class Code(StrEnum):
     WAITS_FOR_MESSAGE = auto()
     """The task is waiting in `task.receive`."""
     SUSPENDED = auto()
-    """The attempt gave up its slot to wait for an answer. This is not a failure."""
+    """The attempt gave up its slot to sleep, or to wait for an answer or a message. This is not a failure."""
     QUOTA_USED_UP = auto()
     """The attempt needed the model after the borrower's daily quota was used up. This is not a failure."""
     NOT_ACCEPTED = auto()

@@ -85,7 +85,7 @@ LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
 # The log cannot be erased along with a task, so it omits agent output, which may quote the user's text or files.
 REPORTED = "the lender reported an error"
-SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
+SUSPENDED = Coded(Code.SUSPENDED, "suspended while it waits")
 RESTORED = Coded(
     Code.RESTORED,
     "this task was restored from an archive of the home and may have already run: resubmit it if you still need it",
