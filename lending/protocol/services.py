@@ -215,8 +215,8 @@ def build_borrower(
     state = BorrowerState(context, direct, store, offers, tasks, answers)
     would_expose = (lambda peer, type_: False) if is_fleet else lending.entitlement.would_expose
     deadlocks = Deadlocks(context, offers, tasks)
-    submission = Submission(context, store, offers, tasks, answers, deadlocks, would_expose)
-    sent = SentRequests(context, direct, store, tasks, answers)
+    submission = Submission(state, deadlocks, would_expose)
+    sent = SentRequests(state)
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
     operations = TaskOperations(state, sent.cancel)
@@ -225,7 +225,7 @@ def build_borrower(
     steps = Steps(context, direct, store, tasks.cancellations)
     questions = DurableQuestions(state, steps)
     mailboxes = Mailboxes(state, steps, questions)
-    steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
+    steering = Steering(state, files, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
     costs = LateCosts(state, mirror)
@@ -236,8 +236,8 @@ def build_borrower(
         cycles = HostedDeadlocks(tasks, deadlocks, hosted_calls, lending)
         hosted.append(Hosting(state, questions, admission, lending, mailboxes, costs, cycles))
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
-    asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
-    requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
+    asking = Asking(state, submission, projects, deadlocks, consents)
+    requesting = Requesting(state, submission, projects, consents)
     schemas = Schemas(context, direct, offers)
     of_projects: dict[type, OnCall] = {
         ListAskable: asking.list_projects,
@@ -249,20 +249,12 @@ def build_borrower(
     }
     calls = Calls(state, submission, operations, deadlocks, memory, of_projects, paused)
     status = WorkStatus(context, lending, offers, reservations, projects), known
-    talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
+    talks = ConversationList(store, answers, sent.is_unread), Rewinding(state)
     checks = Checks(state)
     best_of = BestOf(state, checks)
     dependencies = Dependencies(state, checks)
     plans = Plans(state, submission, dependencies)
-    reviews = AskedReviews(
-        context,
-        direct,
-        store,
-        tasks,
-        answers,
-        steering,
-        lambda task: plans.has_dropped(task) or sent.is_withdrawn(task),
-    )
+    reviews = AskedReviews(state, steering, lambda task: plans.has_dropped(task) or sent.is_withdrawn(task))
     deletions = DeletionRequests(context, direct)
     removals = Removals(state, files, deletions)
     notifications = Notifications(state)
@@ -284,13 +276,13 @@ def build_borrower(
         mailboxes,
         *hosted,
         Cleanups(state, steps),
-        Sessions(context, store, tasks.sessions, answers, steps),
+        Sessions(state, tasks.sessions, steps),
         Reruns(state, submission, steps),
         StoredSteps(state, lambda: lending.namespace_of(FLEET_PEER)),
         asking,
         requesting,
         sent,
-        RequestReports(context, direct, ledger, store, tasks, reports, reviews, sent),
+        RequestReports(state, ledger, reports, reviews, sent),
         *status,
         *talks,
         deletions,

@@ -14,19 +14,18 @@ from consensus.governance.actions import Priority
 from lending.protocol.borrower.api.derivation import charge_to, derive, derive_replacement
 from lending.protocol.borrower.api.failures import has_steps_to_undo
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs, step_key
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
 from lending.protocol.borrower.api.same_input import has_acted_for_other_work, may_have_acted, reuse_work
-from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, milli, unknown_swarm
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
+from lending.protocol.borrower.leases.offers import Requirements, milli, unknown_swarm
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.records.comparison import Comparison
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS, NO_TERMS, Terms
 from lending.protocol.borrower.records.views.conversation import no_history
 from lending.protocol.borrower.records.views.review import Proposed, judged_turn
 from lending.protocol.borrower.scheduling.continuations import CHECKPOINT_WITHIN
 from lending.protocol.borrower.scheduling.queue import requirements_of
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.admission import add_superseding, check_session, is_final
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
@@ -50,9 +49,8 @@ from lending.protocol.effects.archive_io import SESSION_PREFIX, Search, subtask_
 from lending.protocol.messages.packed_options import MAX_PACKED
 from lending.protocol.messages.task_messages import MAX_VALUE, TEXT_ONLY, Checkpoint, Remark, ReviewState
 from mesh.protocol.commands import Failure, FailureKind
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
@@ -81,24 +79,13 @@ _EVICTED = Coded(
 _CHOOSES = re.compile(rb"\s*/(model|effort) +([A-Za-z0-9][!-~]{0,127})\s*")  # a command of coding agents
 
 
-class Submission(Service):
+class Submission(TaskService):
     """Handles `task/submit` and `task/submit-many`, both from clients and from tasks that submit subtasks."""
 
     def __init__(
-        self,
-        context: Context,
-        store: TaskStore,
-        offers: ReceivedOffers,
-        tasks: Tasks,
-        answers: Answers,
-        deadlocks: Deadlocks,
-        would_expose: Callable[[PeerId, str], bool] = lambda peer, type_: False,
+        self, borrower: BorrowerState, deadlocks: Deadlocks, would_expose: Callable[[PeerId, str], bool]
     ) -> None:
-        self._context = context
-        self._store = store
-        self._offers = offers
-        self._tasks = tasks
-        self._answers = answers
+        super().__init__(borrower)
         self._deadlocks = deadlocks
         self._would_expose = would_expose
         # Returns the earlier change requests with a key, whose accepted changes a follow-up starts from.

@@ -11,8 +11,8 @@ from typing import Annotated
 
 from msgspec import Meta, Raw
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.reports import is_json
 from lending.protocol.borrower.sessions.erasure import SessionErasure
@@ -27,9 +27,8 @@ from lending.protocol.messages.large_steps import parse_reference
 from lending.protocol.messages.step_messages import StepAnswer, StepRequest, StoredStep
 from lending.protocol.messages.task_messages import User
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import NOBODY, swarm_named, unique_name
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
 from wire.time import Instant
@@ -82,18 +81,14 @@ class ListSessions(ServiceOperation):
     """The `next` cursor of the previous response."""
 
 
-class Sessions(Service):
+class Sessions(TaskService):
     """Has no records of its own. See `records.py`."""
 
-    def __init__(
-        self, context: Context, store: TaskStore, turns: SessionTurns, answers: Answers, steps: Steps
-    ) -> None:
-        self._context = context
-        self._store = store
+    def __init__(self, borrower: BorrowerState, turns: SessionTurns, steps: Steps) -> None:
+        super().__init__(borrower)
         self._turns = turns
-        self._answers = answers
         self._steps = steps
-        self._erasure = SessionErasure(context, store)
+        self._erasure = SessionErasure(self._context, self._store)
         steps.on_session_state = self._answer_step
 
     def commands(self) -> Mapping[type, OnCommand]:

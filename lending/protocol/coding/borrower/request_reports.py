@@ -12,11 +12,10 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import TaskReviewed
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.reports import Reports, is_json
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.reviews import AskedReviews
 from lending.protocol.coding.borrower.sent_requests import SentRequests
 from lending.protocol.commands.task_commands import TaskState
@@ -26,9 +25,8 @@ from lending.protocol.costs.usage import Ledger
 from lending.protocol.messages.request_messages import ReportedReview, RequestAck, RequestReport
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.task_messages import DECIDED, ReviewState
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.core.direct import Heard
+from mesh.protocol.core.service import Inbound
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.ids import PeerId
@@ -36,25 +34,14 @@ from wire.time import Instant
 from wire.types import MessageType
 
 
-class RequestReports(Service):
+class RequestReports(TaskService):
     """Handles REQUEST_REPORT messages."""
 
     def __init__(
-        self,
-        context: Context,
-        direct: Direct,
-        ledger: Ledger,
-        store: TaskStore,
-        tasks: Tasks,
-        reports: Reports,
-        reviews: AskedReviews,
-        requests: SentRequests,
+        self, borrower: BorrowerState, ledger: Ledger, reports: Reports, reviews: AskedReviews, requests: SentRequests
     ) -> None:
-        self._context = context
-        self._direct = direct
+        super().__init__(borrower)
         self._ledger = ledger
-        self._store = store
-        self._tasks = tasks
         self._reports = reports
         self._reviews = reviews
         self._requests = requests

@@ -15,12 +15,11 @@ from functools import partial
 
 from msgspec import Struct
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import judged_turn
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.steering import Steering
 from lending.protocol.commands.review_commands import TaskReview
 from lending.protocol.commands.task_commands import TaskState
@@ -30,10 +29,9 @@ from lending.protocol.effects.archive_io import Search
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.task_messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.direct import Heard
 from mesh.protocol.core.notices import Departed
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.ids import PeerId
@@ -44,24 +42,11 @@ from zenmesh import results
 UNWANTED = "the borrower cancelled or removed the task"
 
 
-class AskedReviews(Service):
+class AskedReviews(TaskService):
     """Handles REVIEW_DECISION messages and the `task/review` operation."""
 
-    def __init__(
-        self,
-        context: Context,
-        direct: Direct,
-        store: TaskStore,
-        tasks: Tasks,
-        answers: Answers,
-        steering: Steering,
-        is_dropped: Callable[[Task], bool],
-    ) -> None:
-        self._context = context
-        self._direct = direct
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState, steering: Steering, is_dropped: Callable[[Task], bool]) -> None:
+        super().__init__(borrower)
         self._steering = steering
         self.is_dropped = is_dropped  # returns whether a task's change is no longer wanted
         self._waiting: dict[int, TaskReview] = {}  # by request

@@ -19,7 +19,8 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.notices import (
     ChangeRequested,
     OutcomesUsed,
@@ -29,10 +30,8 @@ from lending.protocol.borrower.notices import (
     TasksRemoved,
 )
 from lending.protocol.borrower.records.attempt import task_of
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import Proposed
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.conversations.requested import MAX_TURNS, is_untold, turns_of
 from lending.protocol.commands.review_commands import ListSentRequests
 from lending.protocol.commands.task_commands import TaskState
@@ -48,9 +47,7 @@ from lending.protocol.messages.request_messages import (
 )
 from lending.protocol.messages.task_messages import MAX_FOLLOWS, ReviewState
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -82,17 +79,13 @@ class SentRequest(Struct, frozen=True, array_like=True, kw_only=True):
         return self.cancel is not None and not self.confirmed
 
 
-class SentRequests(Service):
+class SentRequests(TaskService):
     """Stores the change requests that this node has sent, sends their cancellations, and handles `request/sent`."""
 
     name = "sent-requests"
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
-        self._context = context
-        self._direct = direct
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
+    def __init__(self, borrower: BorrowerState) -> None:
+        super().__init__(borrower)
         self._requests: dict[str, SentRequest] = {}  # the oldest first
 
     def commands(self) -> Mapping[type, OnCommand]:

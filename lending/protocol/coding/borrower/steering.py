@@ -20,14 +20,12 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import BY_OWNER, Submission
-from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Attached, RunMoved
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.queue import requirements_of
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.consents import Consents
 from lending.protocol.commands.task_commands import TaskAnswer, TaskSay, TaskState
 from lending.protocol.common.task_events import Plan, Question
@@ -44,9 +42,7 @@ from lending.protocol.messages.task_messages import (
 )
 from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -63,32 +59,22 @@ APPROVED = "The plan is approved. Carry it out."
 REJECTED = "The plan is not approved. Do not change anything yet."
 
 
-class Steering(Service):
+class Steering(TaskService):
     """Delivers steering messages to the running agent. If the task has ended, the messages start a new turn."""
 
     def __init__(
         self,
-        context: Context,
-        direct: Direct,
+        borrower: BorrowerState,
         files: Files,
-        store: TaskStore,
-        offers: ReceivedOffers,
-        tasks: Tasks,
-        answers: Answers,
         submission: Submission,
         consents: Consents,
         answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool],
     ) -> None:
-        self._context = context
-        self._direct = direct
+        super().__init__(borrower)
         self._files = files
-        self._store = store
-        self._offers = offers
-        self._tasks = tasks
-        self._answers = answers
         self._submission = submission
         self._consents = consents
-        tasks.on_end = self._carry_over
+        self._tasks.on_end = self._carry_over
         # Returns True if it has handled the answer, because the question came from `task.ask`.
         self._answer_durable = answer_durable
 

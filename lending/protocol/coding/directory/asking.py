@@ -20,13 +20,11 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from lending.protocol.borrower.api.replies import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.api.replies import Refused, output_of, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import Submission
-from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import TaskEnded
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.coding.borrower.consents import Consents
 from lending.protocol.coding.directory.project_calls import ProjectCall, ResolvedProjectCall
@@ -37,8 +35,7 @@ from lending.protocol.directory.projects import OfferedProject, Projects
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.messages.task_messages import CONVERSATION_S
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant, seconds
 from zenmesh import results
@@ -107,31 +104,23 @@ class CancelQuestion(ServiceOperation):
     a heartbeat: if the client dies, its question is cancelled. The delay does not survive a restart of the node."""
 
 
-class Asking(Service):
+class Asking(TaskService):
     """Creates a task for each new question, and fails questions that wait too long for an agent."""
 
     def __init__(
         self,
-        context: Context,
-        store: TaskStore,
-        offers: ReceivedOffers,
-        tasks: Tasks,
-        answers: Answers,
+        borrower: BorrowerState,
         submission: Submission,
         projects: Projects,
         deadlocks: Deadlocks,
         consents: Consents,
     ) -> None:
-        self._context = context
-        self._store = store
-        self._offers = offers
-        self._tasks = tasks
-        self._answers = answers
+        super().__init__(borrower)
         self._submission = submission
         self._projects = projects
         self._deadlocks = deadlocks
         self._consents = consents
-        self._repeats = Repeats(context, store, tasks)
+        self._repeats = Repeats(self._context, self._store, self._tasks)
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {

@@ -20,13 +20,11 @@ from functools import partial
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import BorrowerState, TaskService
 from lending.protocol.borrower.api.submission import Submission
-from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Consented, TaskEnded
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.coding.borrower.consents import Consents
 from lending.protocol.coding.borrower.conversations.requested import last_turn, outcome_of
 from lending.protocol.coding.directory.project_calls import ProjectCall, ResolvedProjectCall
@@ -35,7 +33,7 @@ from lending.protocol.common.task_events import MAX_EVENT
 from lending.protocol.directory.projects import Projects
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import FailureKind, operation
-from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.core.service import OnCommand, OnNotice
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import SECOND, Instant
@@ -62,23 +60,13 @@ class RequestChange(ProjectCall):
     """The projects that need no approval, like `request_changes` in `task/submit`."""
 
 
-class Requesting(Service):
+class Requesting(TaskService):
     """Creates a task for each new change request that the user approves."""
 
     def __init__(
-        self,
-        store: TaskStore,
-        offers: ReceivedOffers,
-        tasks: Tasks,
-        answers: Answers,
-        submission: Submission,
-        projects: Projects,
-        consents: Consents,
+        self, borrower: BorrowerState, submission: Submission, projects: Projects, consents: Consents
     ) -> None:
-        self._store = store
-        self._offers = offers
-        self._tasks = tasks
-        self._answers = answers
+        super().__init__(borrower)
         self._submission = submission
         self._projects = projects
         self._consents = consents

@@ -13,15 +13,13 @@ from dataclasses import dataclass
 import msgspec
 
 from lending.protocol.borrower.api.derivation import derive
-from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.service import TaskService
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import Id, TaskState
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from zenmesh.common.settings import Derived
@@ -41,14 +39,8 @@ class RewindConversation(ServiceOperation):
     """The task ID of the turn to rewind to, or a prefix of it."""
 
 
-class Rewinding(Service):
+class Rewinding(TaskService):
     """Handles the `conversation/rewind` operation."""
-
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
-        self._context = context
-        self._store = store
-        self._tasks = tasks
-        self._answers = answers
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {RewindConversation: refusable(self._rewind)}
