@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar, cast, dataclass_transform
 
 from msgspec import Meta
 
@@ -95,7 +95,7 @@ def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) ->
 class ServiceOperation:
     """The base class of operations that a service handles.
 
-    To expose an operation in the API, decorate a frozen dataclass with `@operation`.
+    To expose an operation in the API, decorate its class with `@operation`.
     """
 
     __slots__ = ()
@@ -106,7 +106,7 @@ class ServiceOperation:
 
     def patience_s(self) -> float:
         """Return how many seconds this operation may take in addition to the usual request timeout."""
-        return 0.0
+        return float(getattr(self, "wait_s", 0))
 
 
 Operation = ServiceOperation
@@ -115,31 +115,29 @@ ServiceOperationT = TypeVar("ServiceOperationT", bound=type[ServiceOperation])
 SERVICE_OPERATIONS: dict[str, type[ServiceOperation]] = {}
 
 
+@dataclass_transform(frozen_default=True, kw_only_default=True)
 def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
-    """Return a class decorator that serves an operation at `/v1/<path>`."""
+    """Return a class decorator that makes an operation a frozen dataclass, and serves it at `/v1/<path>`."""
 
     def register(kind: ServiceOperationT) -> ServiceOperationT:
         assert path not in SERVICE_OPERATIONS, f"two operations are registered with the path {path}"
-        SERVICE_OPERATIONS[path] = kind
-        return kind
+        SERVICE_OPERATIONS[path] = dataclass(frozen=True, slots=True, kw_only=True)(kind)
+        return cast(ServiceOperationT, SERVICE_OPERATIONS[path])
 
     return register
 
 
 @operation("status")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetStatus(ServiceOperation):
     """Return the node's full status."""
 
 
 @operation("peers")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetPeers(ServiceOperation):
     """List the node's connections, pending connection attempts, and failed attempts with their causes."""
 
 
 @operation("memory/put")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryPut(ServiceOperation):
     """Write a JSON value to this swarm's namespace."""
 
@@ -152,7 +150,6 @@ class MemoryPut(ServiceOperation):
 
 
 @operation("memory/get")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryGet(ServiceOperation):
     """Read a key from every swarm's namespace, or from one swarm's."""
 
@@ -163,7 +160,6 @@ class MemoryGet(ServiceOperation):
 
 
 @operation("memory/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryList(ServiceOperation):
     """List the keys in every swarm's namespace, or in one swarm's."""
 
@@ -178,7 +174,6 @@ class MemoryList(ServiceOperation):
 
 
 @operation("memory/remove")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryRemove(ServiceOperation):
     """Remove a key from this swarm's namespace."""
 
@@ -189,7 +184,6 @@ class MemoryRemove(ServiceOperation):
 
 
 @operation("invite")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Invite(ServiceOperation):
     """Create a ticket that admits one swarm."""
 
@@ -200,7 +194,6 @@ class Invite(ServiceOperation):
 
 
 @operation("federation/salvage")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SalvageSharedTasks(ServiceOperation):
     """Copy the surviving voters' shared tasks to this node, as `federation create --abandon` does.
 
@@ -210,13 +203,11 @@ class SalvageSharedTasks(ServiceOperation):
 
 
 @operation("ticket/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListTickets(ServiceOperation):
     """List this node's tickets that can still be used."""
 
 
 @operation("ticket/revoke")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RevokeTicket(ServiceOperation):
     """Revoke one of this swarm's unused tickets."""
 
@@ -225,7 +216,6 @@ class RevokeTicket(ServiceOperation):
 
 
 @operation("join")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Join(ServiceOperation):
     """Ask to join a federation: with a ticket, through a specific member, or through any member on the LAN."""
 
@@ -243,7 +233,6 @@ class Join(ServiceOperation):
 
 
 @operation("admit")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Admit(ServiceOperation):
     """Approve a swarm's pending request to join, or approve a vote for an existing member."""
 
@@ -254,7 +243,6 @@ class Admit(ServiceOperation):
 
 
 @operation("pairing/admit")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class AdmitPairing(ServiceOperation):
     """Issue a ticket to a swarm that is waiting to pair with this node."""
 
@@ -267,7 +255,6 @@ class AdmitPairing(ServiceOperation):
 
 
 @operation("propose")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Propose(ServiceOperation):
     """Submit a proposal for the queens to vote on. By default, returns once the proposal is on the chain."""
 
@@ -287,7 +274,6 @@ class Propose(ServiceOperation):
 
 
 @operation("vote")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Vote(ServiceOperation):
     """Cast this queen's vote on an open proposal."""
 
@@ -302,19 +288,16 @@ class Vote(ServiceOperation):
 
 
 @operation("members")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetMembers(ServiceOperation):
     """List the current and former members with their weights, and report whether a quorum is reachable."""
 
 
 @operation("proposals")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetProposals(ServiceOperation):
     """List the open proposals and their votes."""
 
 
 @operation("decisions")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetDecisions(ServiceOperation):
     """List decisions, or return one decision with its proof."""
 
@@ -327,12 +310,8 @@ class GetDecisions(ServiceOperation):
     wait_s: Annotated[float, Meta(ge=0, le=8 * 24 * 3600)] = 0.0
     """With `proposal`: how long to wait for the decision if voting is still open, in seconds."""
 
-    def patience_s(self) -> float:
-        return self.wait_s
-
 
 @operation("decisions/follow")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class FollowDecisions(ServiceOperation):
     """Return the next decisions in order, without skipping any."""
 
@@ -341,24 +320,18 @@ class FollowDecisions(ServiceOperation):
     wait_s: Annotated[float, Meta(ge=0, le=3600)] = 0.0
     """How long to wait if there is no new decision, in seconds."""
 
-    def patience_s(self) -> float:
-        return self.wait_s
-
 
 @operation("leave")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Leave(ServiceOperation):
     """Leave the federation."""
 
 
 @operation("resign")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Resign(ServiceOperation):
     """Give up this swarm's vote, but remain a member."""
 
 
 @operation("renew")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Renew(ServiceOperation):
     """Replace this swarm's certificate with a new one for the current term."""
 
@@ -367,7 +340,6 @@ class Renew(ServiceOperation):
 
 
 @operation("backup/switch")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SwitchQueen(ServiceOperation):
     """Make a backup this swarm's queen once it has every change. This node becomes a backup."""
 
@@ -376,13 +348,11 @@ class SwitchQueen(ServiceOperation):
 
 
 @operation("takeover/request")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class DraftTakeover(ServiceOperation):
     """Draft the block with which the ready members take over from a lost creator. Their root keys must sign it."""
 
 
 @operation("takeover/submit")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TakeOver(ServiceOperation):
     """Submit a takeover block with its signatures."""
 
@@ -396,7 +366,6 @@ RELOAD_S = 3600  # the time limit of a reload, which includes starting each work
 
 
 @operation("agents/reload")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadAgents(ServiceOperation):
     """Reload the pools from config.toml, and deploy edited code. Running tasks continue.
 
@@ -413,13 +382,11 @@ class ReloadAgents(ServiceOperation):
 
 
 @operation("relays/reload")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadRelays(ServiceOperation):
     """Reload `relays` from config.toml."""
 
 
 @operation("relays/drop")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class DropRelay(ServiceOperation):
     """Stop using a relay. All nodes stop using it once a majority of the voters have dropped it."""
 
@@ -428,7 +395,6 @@ class DropRelay(ServiceOperation):
 
 
 @operation("reach")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CheckReach(ServiceOperation):
     """Ask up to three relays or members to connect back to this node, at the address that they see."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -32,7 +31,6 @@ class PlanStep(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 @operation("plan/run")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RunPlan(ServiceOperation):
     """Submit one task for each step of a plan, atomically.
 
@@ -53,7 +51,6 @@ class RunPlan(ServiceOperation):
 
 
 @operation("plan/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShowPlan(ServiceOperation):
     """Return a plan with its steps."""
 
@@ -62,18 +59,13 @@ class ShowPlan(ServiceOperation):
     wait_s: Wait = 0
     """How long to wait for all steps to end, in seconds."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("plan/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListPlans(ServiceOperation):
     """List this node's plans, newest first, without their steps."""
 
 
 @operation("plan/cancel")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CancelPlan(ServiceOperation):
     """Cancel the steps of a plan that have not ended."""
 

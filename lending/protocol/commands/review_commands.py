@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from lending.protocol.commands.task_commands import Id, TaskOperation, Wait
 from lending.protocol.messages.task_messages import BranchName, Comment
 from mesh.protocol.commands import ServiceOperation, operation
@@ -12,7 +10,6 @@ MAX_BRANCH_S = 300.0
 
 
 @operation("review/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListReviews(ServiceOperation):
     """List the changes to this node's projects that are waiting for review, oldest first, without their diffs."""
 
@@ -21,7 +18,6 @@ class ListReviews(ServiceOperation):
 
 
 @operation("review/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShowReview(ServiceOperation):
     """Return one review. The change under review is immutable."""
 
@@ -30,7 +26,6 @@ class ShowReview(ServiceOperation):
 
 
 @operation("review/accept")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptReview(ServiceOperation):
     """Accept a change and create a branch for it. Returns once the branch exists. This operation is idempotent."""
 
@@ -48,7 +43,6 @@ class AcceptReview(ServiceOperation):
 
 
 @operation("review/reject")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RejectReview(ServiceOperation):
     """Reject a change. The borrower's tasks that depend on it are stopped."""
 
@@ -59,7 +53,6 @@ class RejectReview(ServiceOperation):
 
 
 @operation("review/send-back")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SendReviewBack(ServiceOperation):
     """Send a change back to the agent for more work."""
 
@@ -70,7 +63,6 @@ class SendReviewBack(ServiceOperation):
 
 
 @operation("task/review")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskReview(TaskOperation):
     """Return the review status of a task's change."""
 
@@ -79,12 +71,8 @@ class TaskReview(TaskOperation):
     wait_s: Wait = 0
     """How long to wait for the owner's decision, in seconds."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("request/sent")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListSentRequests(ServiceOperation):
     """List the changes that this node has requested and that are open or in its inbox, oldest first."""
 
@@ -95,7 +83,6 @@ class ListSentRequests(ServiceOperation):
 
 
 @operation("request/received")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListReceivedRequests(ServiceOperation):
     """List the open change requests to this node's projects, oldest first."""
 

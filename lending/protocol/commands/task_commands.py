@@ -213,7 +213,6 @@ class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @operation("task/submit")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSubmit(TaskOptions):
     """Submit a task to an agent. By default, returns once the task is stored on disk.
 
@@ -263,9 +262,6 @@ class TaskSubmit(TaskOptions):
     shared: bool | None = None
     """False if the request has chosen an unshared task. If it is true, `parse` returns a `Shared` operation."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 # Defaults are omitted as in `parsing.encode`, so that a leader of the previous release accepts a forwarded batch.
 class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -286,7 +282,6 @@ class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, om
 
 
 @operation("task/submit-many")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSubmitMany(TaskOptions):
     """Submit a batch of tasks atomically, with a single disk write. The returned tasks do not include results.
 
@@ -306,7 +301,6 @@ class TaskSubmitMany(TaskOptions):
 
 
 @operation("task/wait-many")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskWaitMany(ServiceOperation):
     """Wait for any of the given tasks to end, and return the ended tasks with up to 4 MiB of results."""
 
@@ -317,12 +311,8 @@ class TaskWaitMany(ServiceOperation):
     peek: bool = False
     """Do not mark the result as fetched."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("task/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskList(ServiceOperation):
     """List the most recent matching tasks, in submission order."""
 
@@ -368,13 +358,11 @@ class TaskList(ServiceOperation):
 
 
 @operation("task/counts")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CountTasks(ServiceOperation):
     """Count the tasks in each state."""
 
 
 @operation("task/rm")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskRemove(ServiceOperation):
     """Remove the ended tasks that match all given filters, along with their subtasks, results, keys and effects."""
 
@@ -412,7 +400,6 @@ class TaskOperation(ServiceOperation):
 
 
 @operation("task/output")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskGetOutput(TaskOperation):
     """Return the raw output of an ended task. If the output is large, return the directory that contains it."""
 
@@ -421,7 +408,6 @@ class TaskGetOutput(TaskOperation):
 
 
 @operation("task/events")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskEvents(TaskOperation):
     """Return a task's events after a cursor."""
 
@@ -436,12 +422,8 @@ class TaskEvents(TaskOperation):
     attached_s: Presence = 0
     """With `attached`: remain attached for at least this many seconds, even without further requests."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("task/say")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSay(ServiceOperation):
     """Send a message to a conversation's agent.
 
@@ -460,7 +442,6 @@ class TaskSay(ServiceOperation):
 
 
 @operation("task/answer")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAnswer(TaskOperation):
     """Answer a task's open question, or approve or reject its plan.
 
@@ -488,7 +469,6 @@ class TaskAnswer(TaskOperation):
 
 
 @operation("task/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskShow(TaskOperation):
     """Return one task."""
 
@@ -497,7 +477,6 @@ class TaskShow(TaskOperation):
 
 
 @operation("task/wait")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskWait(TaskOperation):
     """Return a task once it has ended or changed, or the timeout has expired."""
 
@@ -508,12 +487,8 @@ class TaskWait(TaskOperation):
     peek: bool = False
     """Do not mark the result as fetched."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("task/stream")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStream(TaskOperation):
     """Return the values that a task's agent has written after a cursor."""
 
@@ -526,18 +501,13 @@ class TaskStream(TaskOperation):
     seen: SeenQuestions = ()
     """The `seen` field of the previous response, so that no question is returned twice."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("task/logs")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskLogs(TaskOperation):
     """Return the agent's log for a task."""
 
 
 @operation("task/cancel")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStop(TaskOperation):
     """Cancel a task, or run the `on_cancel` handlers of a failed one. A cleanup task is returned unchanged.
 
@@ -552,7 +522,6 @@ class TaskStop(TaskOperation):
 
 
 @operation("task/cancel-batch")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CancelBatch(ServiceOperation):
     """Cancel all tasks of a batch that have not ended."""
 
@@ -561,13 +530,11 @@ class CancelBatch(ServiceOperation):
 
 
 @operation("agents")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetAgents(ServiceOperation):
     """List this node's agents, and the agents that other swarms offer it."""
 
 
 @operation("leases")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetLeases(ServiceOperation):
     """List this node's leases and bookings, as a borrower and as a lender."""
 
@@ -578,7 +545,6 @@ def _check_context(context: str) -> None:
 
 
 @operation("lease/request")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RequestAgents(ServiceOperation):
     """Lease agents for a period of time. Returns the granted leases. There may be fewer than requested."""
 
@@ -602,12 +568,8 @@ class RequestAgents(ServiceOperation):
     def __post_init__(self) -> None:
         _check_context(self.context)
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("lease/release")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseAgent(ServiceOperation):
     """Return a leased agent to its lender."""
 
@@ -616,7 +578,6 @@ class ReleaseAgent(ServiceOperation):
 
 
 @operation("booking/request")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class BookAgents(ServiceOperation):
     """Ask the lenders for a time window, and book the best offers.
 
@@ -651,7 +612,6 @@ class BookAgents(ServiceOperation):
 
 
 @operation("booking/release")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseBooking(ServiceOperation):
     """Release a booking that this node made. Running tasks continue."""
 
@@ -660,7 +620,6 @@ class ReleaseBooking(ServiceOperation):
 
 
 @operation("booking/cancel")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CancelBooking(ServiceOperation):
     """Cancel a booking that this node granted to another swarm. Running tasks continue."""
 
@@ -669,7 +628,6 @@ class CancelBooking(ServiceOperation):
 
 
 @operation("migrate")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class MoveAgent(ServiceOperation):
     """Move one of this node's busy agents to another node."""
 
@@ -685,7 +643,6 @@ class MoveAgent(ServiceOperation):
 
 
 @operation("migrations")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetMoves(ServiceOperation):
     """List the current and past moves away from this node."""
 
@@ -694,7 +651,6 @@ class GetMoves(ServiceOperation):
 
 
 @operation("migration/cancel")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CancelMove(ServiceOperation):
     """Cancel a move. This is only possible before the cutover."""
 
@@ -703,7 +659,6 @@ class CancelMove(ServiceOperation):
 
 
 @operation("migration/reclaim")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReclaimMove(ServiceOperation):
     """Declare that a move's destination is permanently lost, and will never run the agent."""
 
@@ -712,7 +667,6 @@ class ReclaimMove(ServiceOperation):
 
 
 @operation("drain")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Drain(ServiceOperation):
     """Stop accepting new tasks, and move all agents' work to other nodes."""
 

@@ -52,7 +52,6 @@ ALL = 1 << 62  # as the limit of a search
 
 
 @operation("conversation/rm")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveConversation(ServiceOperation):
     """Remove a conversation with its attempts and subtasks, and ask its lenders to delete their copies."""
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -34,7 +33,6 @@ KEEP_DAYS = 90
 
 
 @operation("usage")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetUsage(ServiceOperation):
     """Return daily usage (UTC), both on this node's agents (`lent`) and by this node's tasks (`borrowed`)."""
 
@@ -43,7 +41,6 @@ class GetUsage(ServiceOperation):
 
 
 @operation("usage/month")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetMonthUsage(ServiceOperation):
     """Return a month's totals (UTC) by swarm, type and model."""
 

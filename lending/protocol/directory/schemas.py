@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -35,7 +34,6 @@ ANSWER_WITHIN = seconds(5)
 
 
 @operation("agents/schema")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetSchema(ServiceOperation):
     """Get an agent type's description, and the JSON Schemas of its input and result.
 

@@ -13,7 +13,6 @@ configuration, and is lifted with `lent/unblock` instead.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 
 from msgspec import Struct
 
@@ -43,7 +42,6 @@ class Blocked(Struct, frozen=True, array_like=True):
 
 
 @operation("lent/unblock")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Unblock(ServiceOperation):
     """Lift a block that this node inherited from an earlier queen. The node's own blocks are set in config.toml."""
 

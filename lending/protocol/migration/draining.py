@@ -42,7 +42,6 @@ MAX_CONCURRENT_CONVERSATIONS = 8
 
 
 @operation("drain/status")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetDrain(ServiceOperation):
     """Return the progress of a drain: the work that is moving, and the work that cannot move, with reasons."""
 

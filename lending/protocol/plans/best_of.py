@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import cycle, islice
 from typing import Annotated
 
@@ -54,7 +53,6 @@ _RESULT = (
 
 
 @operation("task/check")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskCheck(ServiceOperation):
     """Check the results of tasks in this node's closed sandbox. Checking starts after the tasks have ended.
 

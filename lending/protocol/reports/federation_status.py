@@ -34,27 +34,19 @@ PATIENCE = seconds(5)  # timeout for a report
 
 
 @operation("federation/status")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationStatus(ServiceOperation):
     """Get every member's load, agents, tasks and token usage."""
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
     """How long to wait for fresh reports, in seconds."""
 
-    def patience_s(self) -> float:
-        return self.wait_s
-
 
 @operation("federation/agents")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationAgents(ServiceOperation):
     """List every member's pools and agents, who is using them, and what offline members last offered."""
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
     """How long to wait for fresh reports, in seconds."""
-
-    def patience_s(self) -> float:
-        return self.wait_s
 
 
 _Describe = Callable[[Instant], Mapping[str, object]]  # returns a command's result from the reports so far

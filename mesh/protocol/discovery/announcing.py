@@ -58,7 +58,6 @@ _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
 
 
 @operation("announce")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Announce(ServiceOperation):
     """Override the capabilities that this node announces, for 60 seconds. By default, they come from its pools.
 

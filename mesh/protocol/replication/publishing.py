@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, not_now, operation
@@ -30,7 +29,6 @@ _NO_WRITE = "cannot publish: federation policy does not allow this swarm to writ
 
 
 @operation("messages/publish")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class PublishMessage(ServiceOperation):
     """Publish a message to all members. Returns once the message is on this node's disk."""
 
@@ -43,7 +41,6 @@ class PublishMessage(ServiceOperation):
 
 
 @operation("messages/publish-many")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class PublishMessages(ServiceOperation):
     """Publish several messages on one topic, atomically and in order."""
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, Any
 
@@ -47,7 +46,6 @@ _KINDS = {
 
 
 @operation("shared/put")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedPut(ServiceOperation):
     """Write the shared JSON value at `key`. The last writer wins."""
 
@@ -60,7 +58,6 @@ class SharedPut(ServiceOperation):
 
 
 @operation("shared/add")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedAdd(ServiceOperation):
     """Add the JSON value `element` to the shared set at `key`."""
 
@@ -73,7 +70,6 @@ class SharedAdd(ServiceOperation):
 
 
 @operation("shared/discard")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedDiscard(ServiceOperation):
     """Remove the JSON value `element` from the shared set at `key`, if it is present."""
 
@@ -86,7 +82,6 @@ class SharedDiscard(ServiceOperation):
 
 
 @operation("shared/increment")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedIncrement(ServiceOperation):
     """Add to the shared counter at `key`."""
 
@@ -101,7 +96,6 @@ class SharedIncrement(ServiceOperation):
 
 
 @operation("shared/remove")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRemove(ServiceOperation):
     """Remove the shared value, set or counter at `key`."""
 
@@ -112,7 +106,6 @@ class SharedRemove(ServiceOperation):
 
 
 @operation("shared/get")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedGet(ServiceOperation):
     """Get the kind and contents of the shared value, set or counter at `key`."""
 
@@ -121,7 +114,6 @@ class SharedGet(ServiceOperation):
 
 
 @operation("shared/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SharedList(ServiceOperation):
     """List the shared keys, grouped by kind."""
 

@@ -40,7 +40,6 @@ FORMER_MEMBERS = "former members"  # the `swarm` of a gap whose publishers are u
 
 
 @operation("messages/read")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReadMessages(ServiceOperation):
     """Return the messages after a cursor. To subscribe, repeat the request with the cursor from each response."""
 
@@ -52,9 +51,6 @@ class ReadMessages(ServiceOperation):
     """If `cursor` is null, start with the oldest retained messages instead."""
     wait_s: Annotated[float, Meta(ge=0, le=3600)] = 0.0
     """How long to wait if there is no new message, in seconds."""
-
-    def patience_s(self) -> float:
-        return self.wait_s
 
 
 @dataclass(slots=True)

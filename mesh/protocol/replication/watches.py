@@ -41,7 +41,6 @@ _Pattern = tuple[SwarmId | None, str, bool]  # the namespace, the prefix, and wh
 
 
 @operation("memory/watch")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class WatchMemory(ServiceOperation):
     """Return the keys that changed after a cursor. To watch, repeat the request with each response's cursor."""
 
@@ -57,9 +56,6 @@ class WatchMemory(ServiceOperation):
     """How long to wait if nothing has changed, in seconds."""
     keys: Annotated[tuple[str, ...], Meta(max_length=MAX_KEYS)] | None = None
     """If `cursor` is null, return only these keys. Use this to fetch the `omitted` keys of a response."""
-
-    def patience_s(self) -> float:
-        return self.wait_s
 
 
 @dataclass(slots=True)

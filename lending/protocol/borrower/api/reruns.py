@@ -10,7 +10,6 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -44,7 +43,6 @@ _ACCEPTED_FOR_KEY = ". Its warning has been accepted for the next task with its 
 
 
 @operation("task/find")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFind(ServiceOperation):
     """Return the newest task with a key, without its result."""
 
@@ -53,13 +51,11 @@ class TaskFind(ServiceOperation):
 
 
 @operation("task/input")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskGetInput(TaskOperation):
     """Return a task's full input. If the input is large, return the directory that contains it."""
 
 
 @operation("task/retry")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskRetry(ServiceOperation):
     """Run failed or cancelled tasks again, as new tasks with the same key, input and options.
 
@@ -76,7 +72,6 @@ class TaskRetry(ServiceOperation):
 
 
 @operation("task/dismiss")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskDismiss(ServiceOperation):
     """Remove failed tasks from the `unresolved` filter. They can still be retried or cancelled by their IDs."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from msgspec.structs import asdict
 
@@ -35,7 +34,6 @@ PAGE_RECORDS = 1000
 
 
 @operation("task/steps")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReadSteps(TaskOperation):
     """Return a task's stored steps, for `zenmesh task replay`. Only a hosted agent's owner has those of its tasks."""
 

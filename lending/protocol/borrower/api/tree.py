@@ -9,7 +9,6 @@ The tree is derived from the task and step records on each request, so it is ava
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import NamedTuple
 
 import msgspec
@@ -55,7 +54,6 @@ _TRACEBACK = "Traceback (most recent call last):\n"
 
 
 @operation("task/tree")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShowTree(TaskOperation):
     """Return a task's tree of attempts, steps, questions and subtasks, with its total cost."""
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from msgspec import Struct
 
@@ -57,7 +56,6 @@ UPGRADE_SNAPSHOT = cbor.encode([[int(RecordKind.TRUSTED_LENDERS), cbor.encode_st
 
 
 @operation("trust/remove")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveTrust(ServiceOperation):
     """Stop trusting a lender that an upgrade or an earlier queen added. The others are listed in config.toml."""
 

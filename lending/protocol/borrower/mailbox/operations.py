@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta
@@ -14,7 +13,6 @@ from zenmesh.agent_contract import INVALID_MESSAGE_NAME, MESSAGE_NAME
 
 
 @operation("task/send")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSend(TaskOperation):
     """Store a message for a task that has not ended. Its worker takes it with `task.receive`, now or later."""
 
@@ -29,7 +27,6 @@ class TaskSend(TaskOperation):
 
 
 @operation("task/messages")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListMessages(TaskOperation):
     """List the messages that were sent to a task, oldest first, and whether it has received them."""
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import dropwhile, islice
 from typing import Annotated
@@ -73,7 +72,6 @@ _WITHDRAWN = "has been withdrawn"
 
 
 @operation("question/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListQuestions(ServiceOperation):
     """List the open questions that workers have asked with `task.ask`, oldest first."""
 
@@ -88,7 +86,6 @@ class ListQuestions(ServiceOperation):
 
 
 @operation("question/shown")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShownQuestion(TaskOperation):
     """Record or look up which question was last shown to the client that submitted a task.
 

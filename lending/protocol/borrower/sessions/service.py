@@ -55,19 +55,16 @@ class _OnSession(ServiceOperation):
 
 
 @operation("session/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShowSession(_OnSession):
     """Return a session with its state. A session that does not exist has no state and no tasks."""
 
 
 @operation("session/rm")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveSession(_OnSession):
     """Erase a session's state from the disk, but not its tasks. Fails if the session has unfinished tasks."""
 
 
 @operation("session/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListSessions(ServiceOperation):
     """List sessions without their state, ordered by type and name."""
 

@@ -53,7 +53,6 @@ class StreamReader(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 @operation("task/stream-many")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ReadStreams(ServiceOperation):
     """Return the next pages of many streams. The node remembers their cursors in a group, for 30 s after a response.
 
@@ -70,9 +69,6 @@ class ReadStreams(ServiceOperation):
     """The readers that leave the group."""
     wait_s: Wait = 0
     """How long to wait for a page, in seconds."""
-
-    def patience_s(self) -> float:
-        return float(self.wait_s)
 
 
 @dataclass(slots=True, eq=False)

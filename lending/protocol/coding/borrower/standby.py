@@ -6,7 +6,6 @@ The request reveals only the agent type to the lender.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta
@@ -32,7 +31,6 @@ Swarms = Annotated[tuple[Type, ...], Meta(max_length=MAX_SWARMS)]
 
 
 @operation("task/standby")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStandby(ServiceOperation):
     """Ask the lender that would receive such a task to pre-start a coding agent's process.
 

@@ -14,7 +14,7 @@ paid for.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Annotated, Literal
 
@@ -52,7 +52,6 @@ LOOK_EVERY = seconds(2)
 
 
 @operation("project/askable")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListAskable(ServiceOperation):
     """List the projects to which the caller may send questions.
 
@@ -65,7 +64,6 @@ class ListAskable(ServiceOperation):
 
 
 @operation("project/ask")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class AskProject(ProjectCall):
     """Ask a project's agent a question, and wait up to `wait_s` for the answer. The project is not modified.
 
@@ -79,7 +77,6 @@ class AskProject(ProjectCall):
 
 
 @operation("project/wait")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class WaitForAnswer(ServiceOperation):
     """Wait for the answer to a question, or read it again. A task can only access its conversation's questions."""
 
@@ -88,12 +85,8 @@ class WaitForAnswer(ServiceOperation):
     wait_s: Wait = 30
     """How long to wait for the answer, in seconds."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @operation("project/cancel")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CancelQuestion(ServiceOperation):
     """Cancel a question, and return its status. A question that has already ended is not affected."""
 

@@ -45,9 +45,6 @@ class ProjectCall(ServiceOperation):
     conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
     """The maximum model cost for all of this conversation's turns with the project, in US dollars."""
 
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
 
 @dataclass(frozen=True, slots=True)
 class ResolvedProjectCall:

@@ -14,7 +14,7 @@ text was not sent.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -42,7 +42,6 @@ MAX_SHOWN = MAX_EVENT - 512  # characters of JSON: the user must see the whole t
 
 
 @operation("project/request")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RequestChange(ProjectCall):
     """Submit a task that requests a change to a project. The project's owner reviews the change.
 

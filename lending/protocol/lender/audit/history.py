@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import islice
 from typing import Annotated, Any, cast
 
@@ -45,7 +44,6 @@ SUMMARY = 200  # characters of an input, and of an error
 
 
 @operation("lent/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LentList(ServiceOperation):
     """List the runs on this node's agents, newest last: all current runs, and those recorded in the last 90 days."""
 
@@ -62,7 +60,6 @@ class LentList(ServiceOperation):
 
 
 @operation("lent/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LentShow(ServiceOperation):
     """List a task's latest runs like `lent/list`, including each run's commands and changed files."""
 
@@ -71,7 +68,6 @@ class LentShow(ServiceOperation):
 
 
 @operation("lent/stop")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LentStop(ServiceOperation):
     """Stop a task that is running on this node's agents. The task fails, and its borrower sees `reason`."""
 

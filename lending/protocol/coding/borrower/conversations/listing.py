@@ -6,7 +6,6 @@ A conversation has no record of its own. It consists of the tasks that share a `
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Annotated, cast
 
@@ -36,7 +35,6 @@ PAGE = 64  # tasks per search
 
 
 @operation("conversation/list")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ListConversations(ServiceOperation):
     """List the most recently active conversations."""
 
@@ -49,7 +47,6 @@ class ListConversations(ServiceOperation):
 
 
 @operation("conversation/show")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ShowConversation(ServiceOperation):
     """Return one conversation with its turns."""
 
@@ -65,7 +62,6 @@ class ShowConversation(ServiceOperation):
 
 
 @operation("conversation/dismiss")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class DismissConversation(ServiceOperation):
     """Remove a conversation from the list of those awaiting the user, until its next turn ends. Its work is kept.
 

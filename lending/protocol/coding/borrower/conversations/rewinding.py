@@ -8,7 +8,6 @@ client sends it. The skipped turns are not modified.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 import msgspec
 
@@ -28,7 +27,6 @@ PROMPT = "/rewind"
 
 
 @operation("conversation/rewind")
-@dataclass(frozen=True, slots=True, kw_only=True)
 class RewindConversation(ServiceOperation):
     """Rewind to the end of the turn `task`. The next turn starts from its files and history, ignoring later turns.
 
