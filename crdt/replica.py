@@ -267,8 +267,6 @@ class Replica(Namespace):
         """Return the version vector: one row per author that has valid batches or a known fork, sorted by author."""
         return [row for row, _ in self._vector().values()]
 
-    heads = rows
-
     def row(self, author: Author) -> Row | None:
         return self._vector().get(author, (None, b""))[0]
 

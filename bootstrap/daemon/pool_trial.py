@@ -22,7 +22,6 @@ from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
 from lending.protocol.effects.agent_io import Engine, Mode, Pool
 from lending.sandbox.processes import obstacle
-from lending.sandbox.sandbox import wants_closed
 from wire.errors import UsageError
 
 TRIAL_TIMEOUT_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
@@ -75,7 +74,7 @@ def try_pool(home: Home, config: Config, pool: Pool, on_output: Callable[[str], 
 
     Raises UsageError or ConfigError if the agent is unusable.
     """
-    if not wants_closed(pool) or function_of(pool.command)[0]:
+    if not pool.confined or function_of(pool.command)[0]:
         return []
     ran = run_in_sandbox(home, config, pool, (), TRIAL_TIMEOUT_S[pool.mode])
     on_output(ran.output)

@@ -49,7 +49,7 @@ from lending.sandbox.images.store import Stored, limit_of
 from lending.sandbox.needs import remedy_for, request_text
 from lending.sandbox.platforms import Platform, platform_of
 from lending.sandbox.processes import script_of
-from lending.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
+from lending.sandbox.sandbox import Sandbox, find_sandbox
 from lending.storage.chunks import ChunkStore
 from mesh.api import sockets
 from mesh.api.server import serve_calls
@@ -460,7 +460,7 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
         lack = max((agent.sandbox_problem for agent in on_ray), default="")
         return {
             "type": pool.type,
-            "isolation": "none" if lack else "closed" if wants_closed(pool) else "open",
+            "isolation": "none" if lack else "closed" if pool.confined else "open",
             "problem": f"on a Ray worker, {lack}" if lack else None,
             "remedy": "make sure that bubblewrap works on all Ray workers, then run `zenmesh reload`"
             if lack

@@ -41,7 +41,7 @@ from lending.ray.proxies import GatewayProxy, SharedProxy
 from lending.ray.scratch import scratch_directory
 from lending.ray.tunnel import Forwarder, listen
 from lending.sandbox.processes import obstacle
-from lending.sandbox.sandbox import find_sandbox, is_below, wants_closed
+from lending.sandbox.sandbox import find_sandbox, is_below
 from lending.storage.chunks import ChunkStore, chunks_of_all
 from wire.errors import ZenmeshError
 from zenmesh import files
@@ -93,7 +93,7 @@ class Worker:
             "expected StartAgent, the only message that the node sends apart from chunk requests"
         )
         sandbox = await in_thread(find_sandbox, self._directory.parent, *ray_secrets(), *map(Path, order.hidden))
-        if sandbox.problem and wants_closed(order.pool):
+        if sandbox.problem and order.pool.confined:
             raise RemoteError(f"it requires the closed sandbox, but {sandbox.problem}")
         await self._channel.fetch(order.programs)
         self._agents_directory.mkdir()

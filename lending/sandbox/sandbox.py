@@ -40,11 +40,6 @@ class Mount(NamedTuple):
     link: bool = False  # the agent gets a symbolic link to `source`
 
 
-def wants_closed(pool: Pool) -> bool:
-    """Return True if the pool's agents should run in the closed sandbox."""
-    return pool.confined
-
-
 def read_only(paths: Iterable[str | Path]) -> list[Mount]:
     """Return read-only mounts that expose each of `paths` at the same path inside the sandbox."""
     return [Mount(Path(path), Path(path)) for path in paths]
@@ -73,7 +68,7 @@ class Sandbox:
         """Return the isolation that the agents of `pool` actually get on this machine."""
         if self.program is None:
             return Isolation.NONE
-        return Isolation.CLOSED if wants_closed(pool) else Isolation.OPEN
+        return Isolation.CLOSED if pool.confined else Isolation.OPEN
 
     def around(
         self,
@@ -91,7 +86,7 @@ class Sandbox:
         """
         if self.program is None:
             return ()
-        closed = wants_closed(pool)
+        closed = pool.confined
         hidden = [Path(os.path.realpath(path)) for path in self.hidden if os.path.exists(path)]
         if closed and root:
             covers = dict(_covers(mounts, hidden))

@@ -33,7 +33,6 @@ from crdt.replica import Row
 from mesh.protocol.commands import Operation
 from mesh.protocol.config import PROFILES, ProfileName
 from mesh.protocol.discovery.announcing import Announcing
-from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Effect, Persist, RecordKind
 from mesh.protocol.events import WallClock
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -66,7 +65,6 @@ class Actor:
         self.links: list[object] = []
         self.strangers: list[object] = []
         self.contacts: list[object] = []
-        self.foreign: list[object] = []
         self.samples: list[object] = []
         self.missed: tuple[str, ...] = ()  # hosts that it has no link to
         self.roots: list[object] = []
@@ -92,7 +90,6 @@ class Actor:
         replica = SimpleNamespace(
             root=lambda: self.root,
             rows=lambda: list(self.rows.values()),
-            heads=lambda: list(self.rows.values()),
             head=self.heads.get,
             get=lambda swarm, _, key: self._entry(swarm, key),
             logs=self.logs,
@@ -112,7 +109,6 @@ class Actor:
             neighbours=lambda: [home.swarm for home in HOMES.values() if home.swarm != self.host.home.swarm],
         )
         services = {
-            Handshake: SimpleNamespace(foreign=self.foreign),
             AntiEntropy: SimpleNamespace(scheduler=SimpleNamespace(roots=len(self.roots))),
             Announcing: SimpleNamespace(held=len(self.held)),
             Writer: SimpleNamespace(pending=len(self.waiting)),

@@ -74,7 +74,7 @@ class DurableAcks(Checker):
             if effect.name.startswith(_OWNER_LOG):
                 self._installs(process, effect.data)
         else:
-            rows = process.node.context.replica.heads()
+            rows = process.node.context.replica.rows()
             self._ends[process.host.name] = {row.author: _End(row.seq, row.hash) for row in rows}
 
     def _judged(self, world: World, process: Running, rows: Iterable[HeldRow]) -> Iterator[str]:

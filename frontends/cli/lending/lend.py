@@ -377,7 +377,6 @@ def _show_pool(pool: Pool, result: Result) -> None:
     from bootstrap.home.kept_borrowers import kept_notes
     from frontends.cli.lending.lend_change import restart_notice
     from frontends.cli.lending.lend_quota import quota_text
-    from lending.sandbox.sandbox import wants_closed
 
     function, _ = function_of(pool.command)
     network = "network limited to " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
@@ -410,7 +409,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
             "prices": pool.prices or None,
             "quota": quota_text(pool) if pool.model_api else None,
-            "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
+            "sandbox": f"closed, {network}" if pool.confined else "open",
             "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",
             "indexes": pool.indexes or None,
             "tokens": [one.replace(",", " from ", 1) for one in pool.index_tokens] or None,

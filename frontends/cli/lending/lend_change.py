@@ -44,7 +44,7 @@ from lending.protocol.effects.agent_io import Engine, Lack, Pool
 from lending.protocol.messages.fixed_texts import pool_names
 from lending.sandbox.images.pulling import INSTALL, missing_programs
 from lending.sandbox.launch import GATEWAY_PORT
-from lending.sandbox.sandbox import Sandbox, wants_closed
+from lending.sandbox.sandbox import Sandbox
 from lending.sandbox.tool_search import find_tools
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
@@ -225,7 +225,7 @@ def change_pool(
     if not running:
         narrow_kept(home.path, {type_: pool})
     warnings += _hosting_warnings(pool, given)
-    if wants_closed(pool) and "command" in given and not trusted:
+    if pool.confined and "command" in given and not trusted:
         warnings[:0] = _release_warnings(home, pool)
     lost = losing(old, pool, members)
     warnings += [
@@ -393,7 +393,7 @@ def _release_warnings(home: Home, pool: Pool) -> Iterator[str]:
 
 
 def _sandbox_warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
-    if not wants_closed(pool):
+    if not pool.confined:
         yield (
             "an agent without a closed sandbox can use the network, and can read and write all your files outside the"
             " node's home"

@@ -11,7 +11,6 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from frontends.cli.console import can_ask, confirm
 from lending.protocol.effects.agent_io import Pool
-from lending.sandbox.sandbox import wants_closed
 from lending.sandbox.tools import is_environment, needs_of, rustup_home
 from wire.errors import UsageError
 
@@ -25,7 +24,7 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
 
     Raises UsageError if a tool cannot start.
     """
-    for tool in map(os.path.expanduser, pool.tools if wants_closed(pool) else ()):
+    for tool in map(os.path.expanduser, pool.tools if pool.confined else ()):
         name = os.path.basename(tool)
         found = run_in_sandbox(home, config, pool, ("/bin/sh", "-c", 'command -v "$0"', name), TRY_S).output.strip()
         if found and os.path.realpath(found) != os.path.realpath(tool):

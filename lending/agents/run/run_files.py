@@ -28,7 +28,6 @@ from lending.gateway.private.tokens import BUNDLE
 from lending.protocol.effects.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
 from lending.sandbox.packages import is_installed
 from lending.sandbox.program import keeps_process
-from lending.sandbox.sandbox import wants_closed
 from lending.workspaces import recovery
 from lending.workspaces.kept_trees import Key as TreeKey
 from lending.workspaces.kept_workspaces import EntryInfo, Key
@@ -79,7 +78,7 @@ class RunFiles:
         self._installed: list[bytes] = []  # the installed packages in `state`
         self._has_other_commit = False  # the repository is at a different commit than its warm process last saw
         pool = context.pool
-        self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
+        self._has_workspace = bool(order.borrower) and pool.confined and not keeps_process(pool)
 
     @property
     def caps(self) -> files.Caps:
