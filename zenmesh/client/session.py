@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
-from zenmesh.client.tracing import SUBMISSIONS, submit_traced
+from zenmesh.client.tracing import submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
-from zenmesh.common.shared_tasks import is_shareable
+from zenmesh.common.shared_tasks import SUBMISSIONS, is_shareable
 from zenmesh.common.version import is_supported, node_too_old, unsupported_node
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, caller_deadline, current_call, run_foreign
 from zenmesh.errors import (

@@ -7,13 +7,11 @@ from typing import Any
 
 from zenmesh.tracing.spans import current_headers, span
 
-SUBMISSIONS = ("task/submit", "task/submit-many")
-
 Fields = Mapping[str, object]
 
 
 def submit_traced(send: Callable[[Fields], dict[str, Any]], fields: Fields) -> dict[str, Any]:
-    """Call `send` with the fields of one of the `SUBMISSIONS`, and return its result."""
+    """Call `send` with the fields of a submission, and return its result."""
     type_ = str(fields.get("type", ""))
     with span(f"submit {type_}".rstrip(), {"zenmesh.task.type": type_}, "PRODUCER") as submission:
         if not (headers := current_headers()):
