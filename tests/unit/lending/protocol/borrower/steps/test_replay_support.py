@@ -171,6 +171,7 @@ def test_a_timer_is_invisible_survives_a_restart_and_resumes_its_task() -> None:
         None,
         0,
     )
+    assert "answer" not in task["reason"] + task["attempts"][-1]["cause"]
     assert 0 <= task["wakes_ms"] - 30_000 - task["submitted_ms"] < 10_000
     refused(sim, "alpha", TaskAnswer(task=task["id"], value=b"null"))
     sim.world.run(20 * SECOND)
