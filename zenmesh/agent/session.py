@@ -12,9 +12,9 @@ import marshal
 import pickle
 from typing import Any
 
-from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
+from zenmesh.agent.attempt.step_requests import MAX_SMALL
 from zenmesh.agent.common.waiting import Runner
-from zenmesh.agent.conversion.round_trip import Use, encode
+from zenmesh.agent.conversion.round_trip import Use, encode_with_text
 from zenmesh.agent.errors import Failed, Interrupted
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent_contract import MAX_SUPERSEDED, SESSION_STATE, SESSION_STATE_TOO_LARGE, SUPERSEDED
@@ -96,15 +96,16 @@ class TaskSession:
         if self._start is None or self._context.replay.is_cleanup:
             return
         try:
-            if _snapshot(value := encode(self._state, Use.STATE).data) == self._start:
+            encoded, text = encode_with_text(self._state, Use.STATE)
+            if _snapshot(encoded.data) == self._start:
                 return
-            size = size_of(value)
+            value_json = text.encode()  # raises for invalid Unicode
         except (TypeError, ValueError) as error:
             raise Failed(f"the session's state cannot be stored: {error}", retry=False) from None
-        if size > MAX_SMALL:
+        if len(value_json) > MAX_SMALL:
             raise Failed(SESSION_STATE_TOO_LARGE, retry=False)
         attempt = self._context.attempt
-        reply = self._context.requests.start("put_step", SESSION_STATE, value=value, kind="session")
+        reply = self._context.requests.start("put_step", SESSION_STATE, value_json=value_json, kind="session")
         await runner.wait(attempt.changes, lambda: reply.answer is not None or attempt.is_dismissed)
         if reply.answer is None:
             raise Interrupted

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.target import StrPath
 from zenmesh.client.transport import TaskSocketTransport
-from zenmesh.client.typed_values import value_fields
+from zenmesh.client.typed_values import value_fields_with_text
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.command_text import check_commands
 from zenmesh.common.keys import RANDOM_BYTES, default_key
@@ -280,8 +280,12 @@ def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | Non
 
 def json_fields(session: Session, value: object) -> dict[str, object]:
     """Return the request fields for a JSON input."""
-    fields = value_fields("input", value)
-    if len(text := encode(fields["input"])) <= MAX_JSON:
+    fields, unencoded = value_fields_with_text("input", value)
+    try:
+        text = unencoded.encode()
+    except UnicodeEncodeError:
+        text = encode(fields["input"])  # raises an error that names the invalid part
+    if len(text) <= MAX_JSON:
         return fields
     del fields["input"]
     return {**_as_file(session, text), "input_json": True, **fields}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.round_trip import Use, decode, encode_with_text
 from zenmesh.agent.conversion.typed_json import check_annotation
 from zenmesh.agent.values import InvalidValue
 from zenmesh.codes import Code, Coded
@@ -16,11 +16,16 @@ _MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from an
 
 def value_fields(field: str, value: object, what: str = "value") -> dict[str, object]:
     """Return the request fields for an input, an answer or a message: `field`, and any hints. Raises UsageError."""
+    return value_fields_with_text(field, value, what)[0]
+
+
+def value_fields_with_text(field: str, value: object, what: str = "value") -> tuple[dict[str, object], str]:
+    """Like `value_fields`, but also return the value's JSON text."""
     try:
-        data, hints = encode(value, Use.SENT)
+        (data, hints), text = encode_with_text(value, Use.SENT)
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"cannot encode the {what} as JSON: {error}") from None
-    return {field: data, "hints": hints} if hints else {field: data}
+    return {field: data, "hints": hints} if hints else {field: data}, text
 
 
 def check_result_type(result_type: Any) -> None:
