@@ -17,11 +17,49 @@ lazily, because a command or a node needs only some of them.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from zenmesh.files.borrower.preview import Preview as Preview
-from zenmesh.files.borrower.preview import preview as preview
-from zenmesh.files.trees.errors import Conflict as Conflict
-from zenmesh.files.trees.errors import DirectoryError as DirectoryError
-from zenmesh.files.trees.errors import Tell as Tell
+from zenmesh.files.borrower.preview import Preview, preview
+from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
+
+__all__ = [
+    "Baseline",
+    "Branch",
+    "Caps",
+    "Change",
+    "Chunks",
+    "Conflict",
+    "DirectoryError",
+    "NodeChunks",
+    "Preview",
+    "Progress",
+    "Tell",
+    "add_git",
+    "apply",
+    "changes",
+    "check_branch",
+    "check_out",
+    "deleted",
+    "diff",
+    "disk_usage",
+    "download",
+    "empty",
+    "entries_of",
+    "has_history",
+    "make_branch",
+    "pack_changes",
+    "pack_file",
+    "preview",
+    "read_file",
+    "receive",
+    "remove",
+    "restore",
+    "send_directory",
+    "send_next_turn",
+    "send_repository",
+    "size_of",
+    "snapshot",
+    "undo",
+    "unpack",
+]
 
 _DEFINED_IN = {
     "borrower.applying": ("apply", "undo"),
@@ -41,39 +79,20 @@ _DEFINED_IN = {
 }
 
 if TYPE_CHECKING:
-    from zenmesh.files.borrower.applying import apply as apply
-    from zenmesh.files.borrower.applying import undo as undo
-    from zenmesh.files.borrower.borrowing import download as download
-    from zenmesh.files.borrower.borrowing import send_directory as send_directory
-    from zenmesh.files.borrower.borrowing import send_repository as send_repository
-    from zenmesh.files.borrower.branch import Branch as Branch
-    from zenmesh.files.borrower.branch import check_branch as check_branch
-    from zenmesh.files.borrower.branch import make_branch as make_branch
-    from zenmesh.files.borrower.git_sending import add_git as add_git
-    from zenmesh.files.borrower.patch import Change as Change
-    from zenmesh.files.borrower.patch import changes as changes
-    from zenmesh.files.borrower.patch import diff as diff
-    from zenmesh.files.borrower.turns import send_next_turn as send_next_turn
-    from zenmesh.files.git.commits import has_history as has_history
-    from zenmesh.files.lender.lending import Baseline as Baseline
-    from zenmesh.files.lender.lending import pack_changes as pack_changes
-    from zenmesh.files.lender.lending import receive as receive
-    from zenmesh.files.trees.disk import disk_usage as disk_usage
-    from zenmesh.files.trees.disk import empty as empty
-    from zenmesh.files.trees.disk import remove as remove
-    from zenmesh.files.trees.node import NodeChunks as NodeChunks
-    from zenmesh.files.trees.node import Progress as Progress
-    from zenmesh.files.trees.packer import pack_file as pack_file
-    from zenmesh.files.trees.packing import snapshot as snapshot
-    from zenmesh.files.trees.store import Caps as Caps
-    from zenmesh.files.trees.store import Chunks as Chunks
-    from zenmesh.files.trees.store import deleted as deleted
-    from zenmesh.files.trees.store import entries_of as entries_of
-    from zenmesh.files.trees.store import read_file as read_file
-    from zenmesh.files.trees.store import size_of as size_of
-    from zenmesh.files.trees.unpacking import check_out as check_out
-    from zenmesh.files.trees.unpacking import restore as restore
-    from zenmesh.files.trees.unpacking import unpack as unpack
+    from zenmesh.files.borrower.applying import apply, undo
+    from zenmesh.files.borrower.borrowing import download, send_directory, send_repository
+    from zenmesh.files.borrower.branch import Branch, check_branch, make_branch
+    from zenmesh.files.borrower.git_sending import add_git
+    from zenmesh.files.borrower.patch import Change, changes, diff
+    from zenmesh.files.borrower.turns import send_next_turn
+    from zenmesh.files.git.commits import has_history
+    from zenmesh.files.lender.lending import Baseline, pack_changes, receive
+    from zenmesh.files.trees.disk import disk_usage, empty, remove
+    from zenmesh.files.trees.node import NodeChunks, Progress
+    from zenmesh.files.trees.packer import pack_file
+    from zenmesh.files.trees.packing import snapshot
+    from zenmesh.files.trees.store import Caps, Chunks, deleted, entries_of, read_file, size_of
+    from zenmesh.files.trees.unpacking import check_out, restore, unpack
 else:
 
     def __getattr__(name: str) -> object:
@@ -83,4 +102,4 @@ else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:
-        return [*globals(), *(name for names in _DEFINED_IN.values() for name in names)]
+        return list(__all__)
