@@ -422,7 +422,8 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def brings_files(self) -> bool:
         """True if a lender will find that the task's order is not text-only (`TaskOrder.brings_files`)."""
-        files = self.files or self.input_files or self.checkpoint or self.attachments or self.personal
+        attached = any(one and one.attachments for one in (self, self.chat, *self.remarks))
+        files = self.files or self.input_files or self.checkpoint or attached or self.personal
         return bool(files or self.want_files or self.repo or self.history or self.project or self.step.changes)
 
     @property

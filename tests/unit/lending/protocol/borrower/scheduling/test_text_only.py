@@ -3,9 +3,9 @@
 import pytest
 
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.effects.agent_io import After, Project
+from lending.protocol.effects.agent_io import After, Chat, Project, SteeringMessage
 from lending.protocol.messages.saved_progress import PROGRAM
-from lending.protocol.messages.task_messages import Checkpoint
+from lending.protocol.messages.task_messages import Checkpoint, Remark
 
 ROOT = bytes(range(32))
 
@@ -20,6 +20,9 @@ ROOT = bytes(range(32))
         ({"files": ROOT}, True),
         ({"input_files": ROOT}, True),
         ({"attachments": (ROOT,)}, True),
+        ({"remarks": (Remark("one", "continue"),), "chat": Chat()}, False),
+        ({"remarks": (Remark("one", "see this", (ROOT,)),)}, True),
+        ({"chat": Chat(unheard=(SteeringMessage(id="one", text="see this", attachments=(ROOT,)),))}, True),
         ({"personal": ROOT}, True),
         ({"checkpoint": Checkpoint("codex", changes=ROOT)}, True),
         ({"checkpoint": Checkpoint(PROGRAM, state=ROOT)}, True),
