@@ -3,8 +3,8 @@
 The server reports token counts for a complete response. For an interrupted response, the counts are estimated from
 the text received, the cached fraction of the run's previous prompt, and the server's observed output rate.
 
-Some servers do not divide their counts by media type. The division cannot be recovered, so the gateway charges the
-most expensive one that fits the request and the response. A spending limit then still holds.
+Some servers give no breakdown of their counts by media type. It cannot be recovered, so the gateway charges the most
+expensive one that fits the request and the response. A spending limit then still holds.
 """
 
 from __future__ import annotations
@@ -93,19 +93,21 @@ class Billing:
 def _possible_inputs(size: Size, meter: Meter, usage: Usage) -> list[dict[str, int]]:
     """Return the ways to count the prompt's media that the server has not counted. The first is as text."""
     rest = usage.input_tokens - sum(meter.kinds.get(f"input_{kind}_tokens", 0) for kind in MEDIA)
+    unknown = max(0, rest - meter.as_text.get("input_text_tokens", 0))
     guesses: list[dict[str, int]] = [{}]
     if size.audio_s and meter.kinds.keys().isdisjoint(_AUDIO_COUNTS):
         guesses.append({"input_audio_tokens": rest, "audio_seconds": size.audio_s})
     if size.has_video and "input_video_tokens" not in meter.kinds:
-        guesses.append({"input_video_tokens": rest})
+        guesses.append({"input_video_tokens": unknown})
     if "input_image_tokens" not in meter.kinds and (most := rest if size.has_pages else size.images * IMAGE_TOKENS):
-        guesses.append({"input_image_tokens": min(rest, most)})
+        guesses.append({"input_image_tokens": min(unknown, most)})
     return guesses
 
 
 def _possible_outputs(meter: Meter, usage: Usage) -> list[dict[str, int]]:
     """Like `_possible_inputs`, for the media in the response."""
     rest = usage.output_tokens - sum(count for name, count in meter.kinds.items() if name.startswith("output_"))
+    rest -= meter.as_text.get("output_text_tokens", 0) + meter.as_text.get("thought_tokens", 0)
     uncounted = {f"output_{kind}_tokens" for kind in meter.generated} - meter.kinds.keys()
     return [{}, *({name: max(0, rest)} for name in uncounted)]
 

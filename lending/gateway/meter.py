@@ -49,7 +49,7 @@ _MODALITIES = {  # the usage fields that divide a count by media type, for each 
 }
 _REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
-_GENERATED = re.compile(rb'"(?:mime_?[tT]ype": ?"|url": ?"data:)(audio|video|image)/')
+_GENERATED = re.compile(rb'"(?:inline_?[dD]ata":\s*\{[^{}]*"mime_?[tT]ype": ?"|url": ?"data:)(audio|video|image)/')
 _TEXT = re.compile(
     rb'"(?:text|content|delta|thinking|reasoning(?:_content)?|partial_json|arguments)": ?"((?:[^"\\]++|\\.)*+)'
 )
@@ -65,6 +65,7 @@ class Meter:
         self.tier: dict[str, str] = {}  # the price tier that served the request, if the answer reports it
         self.advice: list[tuple[str, Usage]] = []  # the usage of other models within this answer, by model name
         self.kinds: dict[str, int] = {}  # the tokens that may have their own price, by the price table's names
+        self.as_text: dict[str, int] = {}  # the tokens that the server has counted as text, or as Gemini's thoughts
         self.generated: set[str] = set()  # the kinds of media that the answer contains
         self.uncounted: set[str] = set()  # the names of unknown kinds of tokens
         self._prompt_bytes = prompt_bytes
@@ -201,6 +202,11 @@ class Meter:
         kinds["output_citation_tokens"] = _tokens(usage, "citation_tokens")
         kinds["audio_seconds"] = min(MAX_TOKENS, _tokens(usage, "prompt_audio_seconds"))  # Mistral bills by duration
         self.kinds |= {name: count for name, count in kinds.items() if count}
+        for name, fields in _MODALITIES.items():
+            if count := sum(_media_tokens(usage.get(field), "text") for field in fields):
+                self.as_text[name.format("text")] = count
+        if count := _tokens(usage, "thoughtsTokenCount"):
+            self.as_text["thought_tokens"] = count
 
 
 def as_object(value: object) -> dict[str, Any]:

@@ -265,6 +265,7 @@ VIDEO = {"mimetype": "video/mp4", "data": "AAAA"}
         (VIDEO, {"AUDIO": 1000}, 1000 * 6.5 + 29_000 * 12),
         (VIDEO, {"VIDEO": 1000}, 1000 * 12 + 29_000 * 0.2),
         (IMAGE, {"IMAGE": 1000}, 1000 * 0.45 + 29_000 * 0.2),
+        ({"mimetype": "text/plain", "data": "AAAA"}, {"TEXT": 30_000}, 30_000 * 0.2),
     ],
 )
 def test_images_and_video_are_charged_at_most_unless_the_server_counts_them(part, counted, micro_usd):
@@ -281,6 +282,8 @@ DRAWN = {"images": [{"image_url": {"url": "data:image/png;base64,AAAA"}}]}
         ({"content": json.dumps(DRAWN)}, {}, 1000 * 12),
         (DRAWN, {}, 1000 * 120),
         ({"inlineData": {"mimeType": "image/png", "data": "AAAA"}}, {}, 1000 * 120),
+        ({"functionCall": {"args": {"mime_type": "image/png"}}}, {}, 1000 * 12),
+        (DRAWN, {"text_tokens": 300}, 300 * 12 + 700 * 120),
         (DRAWN, {"reasoning_tokens": 400}, 400 * 12 + 600 * 120),
         (DRAWN, {"image_tokens": 100}, 900 * 12 + 100 * 120),
     ],
@@ -289,6 +292,12 @@ def test_a_generated_image_is_charged_at_most_unless_the_server_counts_it(messag
     usage = {"prompt_tokens": 1, "completion_tokens": 1000, "completion_tokens_details": details}
     answer = {"choices": [{"message": message}], "usage": usage}
     assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == 2 + micro_usd
+
+
+def test_thoughts_are_not_charged_as_a_generated_image():
+    answer = {"candidates": [{"content": {"parts": [{"inlineData": {"mimeType": "image/png", "data": "AAAA"}}]}}]}
+    answer["usageMetadata"] = {"promptTokenCount": 1, "candidatesTokenCount": 600, "thoughtsTokenCount": 400}
+    assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == 2 + 400 * 12 + 600 * 120
 
 
 def test_a_generated_image_is_estimated_if_the_server_counts_nothing():
