@@ -7,7 +7,7 @@ from typing import Any
 
 from zenmesh.codes import Code, Coded
 
-_NAMED = 3  # maximum number of pools listed in one message
+MAX_NAMED = 3  # maximum number of pools listed in one message
 
 
 def allowed_text(allowed: Sequence[str]) -> str:
@@ -26,7 +26,7 @@ def forbidden_text(type_: str, allowed: Sequence[str]) -> str:
 
 def untrusted_text(type_: str, lenders: Sequence[str], *, is_shared: bool = False) -> str:
     """Explain that only `lenders` offer an agent type, and how to allow one of them to run the task."""
-    names = ", ".join(lenders[:_NAMED]) + (" and others" if len(lenders) > _NAMED else "")
+    names = ", ".join(lenders[:MAX_NAMED]) + (" and others" if len(lenders) > MAX_NAMED else "")
     lender = lenders[0] if len(lenders) == 1 else "SWARM"
     offered = f"agents of type {type_} are offered only by {names}"
     if is_shared:
@@ -58,7 +58,7 @@ def access_text(pools: Sequence[tuple[str, str]], me: str) -> str:
 
     `pools` contains a (lender, agent type) pair for each pool that this swarm is not allowed to borrow.
     """
-    asks = (f"{lender} to run `zenmesh lend {type_} --add {me}`" for lender, type_ in pools[:_NAMED])
+    asks = (f"{lender} to run `zenmesh lend {type_} --add {me}`" for lender, type_ in pools[:MAX_NAMED])
     return f"ask {', or '.join(asks)}"
 
 

@@ -20,7 +20,7 @@ from frontends.text.turns import commit_text
 from wire.errors import UsageError
 from zenmesh.codes import Code
 from zenmesh.common.checker import CHECKER
-from zenmesh.common.policy import access_text
+from zenmesh.common.policy import MAX_NAMED, access_text
 
 _ABILITIES = {"steer": "be steered mid-turn", "questions": "ask questions", "plan": "plan", "images": "view images"}
 
@@ -48,9 +48,9 @@ def agents(
         result["schemas"] = schemas
     print_result(result, as_json, show_all_agents if everyone else _show_agents)
     if not (as_json or everyone) and (pools := result.get("without_access")):
-        me = node.status()["swarm"]
-        for pool in pools:
-            say(f"for more agents, {access_text([(pool['swarm'], pool['type'])], me)}")
+        say(f"for more agents, {access_text([(one['swarm'], one['type']) for one in pools], node.status()['swarm'])}")
+        if others := sorted({one["type"] for one in pools[MAX_NAMED:]}):
+            say(f"members also have these types, which are not lent to you: {', '.join(others)}")
 
 
 def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:

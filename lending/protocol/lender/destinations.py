@@ -25,7 +25,14 @@ from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.lender.roster import Roster
 from lending.protocol.messages.senders import guarded
-from lending.protocol.messages.task_messages import MAX_TRUSTED, MoveOffer, MoveOffers, Offer, Trusted
+from lending.protocol.messages.task_messages import (
+    MAX_MOVE_OFFERS,
+    MAX_TRUSTED,
+    MoveOffer,
+    MoveOffers,
+    Offer,
+    Trusted,
+)
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.fleet_borrower import FLEET_SWARM
@@ -103,11 +110,12 @@ class Destinations(Service):
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send new move offers to all members if this node's pools, their borrowers or its trust have changed."""
-        offers = tuple(filter(None, map(self._offer, self._roster.pools.values())))
+        offers = filter(None, map(self._offer, self._roster.pools.values()))
+        lent_first = sorted(offers, key=lambda offer: not offer.borrowers)
         members = self._context.me.swarm, *self._context.others()
         why_distrusted = self._entitlement.blocks.why_distrusted
         trusted = tuple(swarm for swarm in members if not (why_distrusted(swarm) or self.is_withdrawn(swarm)))
-        own = MoveOffers(offers, None if trusted == members else trusted)
+        own = MoveOffers(tuple(lent_first[:MAX_MOVE_OFFERS]), None if trusted == members else trusted)
         if own != self._own:
             self._own = own
             for link in self._context.links.members():

@@ -118,6 +118,7 @@ Release = Annotated[str, Meta(max_length=32, pattern=r"^[0-9a-f]*\Z")]  # identi
 Commit = Annotated[str, Meta(max_length=70, pattern=r"^(?:[0-9a-f]+(?:-dirty)?)?\Z")]  # empty: not known
 Ahead = Annotated[int, Meta(ge=0, le=BOOKING_AHEAD_MS)]  # milliseconds from now
 MAX_TRUSTED = 256
+MAX_MOVE_OFFERS = 64
 Trusted = Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_TRUSTED)] | None  # not blocked by a borrower; None: all
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `lending.protocol.messages.permits`
 Revision = Annotated[int, Meta(ge=1, le=MAX_REVISION)]
@@ -186,7 +187,7 @@ class MoveOffers(Struct, frozen=True, array_like=True):
     Each message replaces the sender's previous one.
     """
 
-    offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
+    offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=MAX_MOVE_OFFERS)]
     trusted: Trusted = None
 
 

@@ -24,7 +24,8 @@ from tests.support.borrower import name_of, refused
 from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell
 from tests.support.outcomes import mentions
 from tests.support.shared_fleet import SECRET, shared_fleet
-from tests.support.small_swarms import Swarm
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import SimFederation, Swarm
 from wire.time import SECOND
 from wire.types import REGISTRY, MessageType
 from zenmesh.common.policy import trusted_members
@@ -294,3 +295,15 @@ def test_shared_task_leaves_the_fleet_only_for_a_named_lender():
     sim.world.run(SECOND)
     assert mentions(fleet.refused(TaskSubmit(type="indexer")).message, "outside your fleet", f"--to {outsider}")
     assert fleet.wait(fleet.submit(swarm=outsider))["state"] == "DONE"
+
+
+@pytest.mark.long
+def test_many_pools_without_borrowers_do_not_displace_the_announcement_of_a_lent_pool():
+    sim = SimFederation("alpha", "beta", "gamma")
+    own = [pool(type=f"own-{number}", lend_to=(), has_default_borrowers=True) for number in range(70)]
+    SimulatedAgents(sim, {"beta": (*own, pool(type="refund", lend_to=("gamma",)))})
+    sim.form()
+    sim.world.run(3 * SECOND)
+    types = [row["type"] for row in ask(sim, "alpha", GetAgents())["without_access"]]
+    assert "refund" in types
+    assert len(types) == 64
