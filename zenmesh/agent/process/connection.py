@@ -39,9 +39,11 @@ class _CooperativeInput(io.FileIO):
     """Waits for data in `select`. If gevent has turned threads into greenlets, a blocking read stops them all."""
 
     def readinto(self, buffer: Any) -> int | None:
-        if not inspect.isbuiltin(select.select):  # it has been patched
-            with suppress(ValueError):  # the descriptor is too high for `select`
-                select.select([self.fileno()], [], [])
+        is_patched = not inspect.isbuiltin(select.select)
+        if not is_patched and (size := super().readinto(buffer)) is not None:  # None: the pipe is non-blocking
+            return size
+        with suppress(ValueError):  # the descriptor is too high for `select`
+            select.select([self.fileno()], [], [])
         return super().readinto(buffer)
 
 
