@@ -240,6 +240,10 @@ def test_a_worker_that_a_signal_ends_resumes(node: OnNode, name: str) -> None:
 # limits
 
 
+def test_a_task_can_start_more_once_only_steps_than_a_node_accepts_requests_for(runners) -> None:
+    assert runners("local").run("act_concurrently", 1200, pool="asyncio") == Outcome([719_400, 1200])
+
+
 def test_a_result_may_be_nested_400_levels_deep(runner) -> None:
     assert runner.run("nested_lists", 400).error == ""
     assert_failed_once(runner.run("nested_lists", 401), "400 levels")

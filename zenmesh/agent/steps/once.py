@@ -14,6 +14,7 @@ from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.errors import Interrupted, UnknownOutcome
 
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+_MAX_OPEN = 500  # unanswered requests and results; the node's limit for each is about 1,000
 
 
 def refuse_generator(key: str, action: object) -> None:
@@ -47,6 +48,9 @@ class OnceActions:
         self.in_progress: dict[str, Signal] = {}  # by key; the signal announces the node's answer
         self.unknown: set[str] = set()  # the keys for which `UnknownOutcome` has been raised
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
+        self._queued: dict[str, float | None] = {}  # the timeouts of the requests that are not sent yet, by key
+        self._open: set[str] = set()  # the keys whose requests are sent, and not answered
+        self._unstored = 0  # the results of steps that are sent, and not confirmed
         attempt.on_stop.append(self._wake_all)
 
     async def run(
@@ -128,10 +132,18 @@ class OnceActions:
             self._attempt.granted.discard(key)
             self._attempt.cancel_soon()
 
+    def count_unstored(self, change: int) -> None:
+        """Count a step's result that was sent or confirmed, so that actions do not outrun their storage."""
+        with self._attempt.changes:
+            self._unstored += change
+            self._send_queued()
+
     def on_answer(self, answer: dict[str, Any]) -> None:
         """Handle the node's `effect` message."""
         attempt, key = self._attempt, answer["key"]
         with attempt.changes:
+            self._open.discard(key)
+            self._send_queued()
             if answer["granted"] or answer.get("before") == "unknown":
                 attempt.granted.add(key)
             if key in self.in_progress and not attempt.is_stopping:
@@ -156,8 +168,9 @@ class OnceActions:
     def _unclaim(self, key: str) -> None:
         with self._attempt.changes:
             del self.in_progress[key]
-            if self._answers.get(key):
-                del self._answers[key]
+            self._queued.pop(key, None)
+            if key not in self._open:
+                self._answers.pop(key, None)
             if key in self._attempt.granted:
                 self.report("release", key)
 
@@ -171,8 +184,14 @@ class OnceActions:
         with attempt.changes:
             attempt.check()
             if key not in self._answers and not attempt.has_ended:
-                attempt.node.send("effect", key=key, poll=True, timeout_s=None if timeout is None else float(timeout))
+                self._queued[key] = None if timeout is None else float(timeout)
+                self._send_queued()
             self._answers.setdefault(key, None)
+
+    def _send_queued(self) -> None:
+        while self._queued and len(self._open) + self._unstored < _MAX_OPEN and not self._attempt.is_stopping:
+            self._open.add(key := next(iter(self._queued)))
+            self._attempt.node.send("effect", key=key, poll=True, timeout_s=self._queued.pop(key))
 
     def _take_answer(self, key: str) -> str:
         """Consume the node's response to a request to run a once-only action.

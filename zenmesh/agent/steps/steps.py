@@ -434,7 +434,15 @@ class _Use:
         except BaseException:
             context.once.report("done", name)
             raise
-        self._sent = context.requests.start("put_step", name, once=True, **fields), fields
+        reply = Reply()
+
+        def on_answer(answer: Answer) -> None:
+            context.once.count_unstored(-1)
+            reply(answer)
+
+        context.once.count_unstored(1)
+        context.requests.send("put_step", name, on_answer, once=True, **fields)
+        self._sent = reply, fields
         context.once.end_action(name)
 
 

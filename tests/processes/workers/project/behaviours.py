@@ -194,6 +194,17 @@ async def in_nursery(task, *arguments):
         nursery.start_soon(in_coroutine, task, *arguments)
 
 
+async def act_concurrently(task, count):
+    acted = []
+
+    async def act(number):
+        acted.append(number)
+        return number
+
+    results = await asyncio.gather(*(task.step_async(f"act {n}", act, n, once=True) for n in range(count)))
+    return [sum(results), len(acted)]
+
+
 def crash_once(task, name):
     if task.resumed:
         return task.saved
