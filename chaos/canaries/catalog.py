@@ -37,9 +37,8 @@ class Canary:
     plot: tuple[AnyAction, ...] = ()
     backup: bool = False  # with `plot`: s1 has a backup, and the seed still draws the late swarms and the votes
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
-    agents: bool | None = (
-        None  # whether swarms lend agents; None: drawn by the seed, unless the next three list hosts
-    )
+    # Whether swarms lend agents. None: drawn by the seed, unless one of the next three fields lists hosts.
+    agents: bool | None = None
     lenders: tuple[str, ...] = ()  # hosts whose agents get only the tasks in `plot`
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
     owners: tuple[str, ...] = ()  # the hosts that review changes; empty: drawn by the seed

@@ -19,7 +19,7 @@ from zenmesh.agent_contract import PAGED_KINDS, is_reserved
 
 PAGE_BYTES = 64 * KIB  # a page ends with the step that reaches this size
 MAX_PAGED_STEP = 16 * KIB
-KEPT_BYTES = 1024 * KIB  # of steps that the first reader need not read twice. Each further one keeps half as much
+KEPT_BYTES = 1024 * KIB  # of steps that are cached for the first reader. Each further reader gets half as much
 MAX_READERS = 128  # runs. Further ones get no pages, since rebuilding a dropped index costs more than lookups
 
 _Index = list[tuple[int, str, bytes]]  # each step's index and name, and its JSON if that is kept
