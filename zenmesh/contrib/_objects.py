@@ -21,7 +21,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from fractions import Fraction
-from functools import cache
+from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path, PurePath
 from types import CellType, MemberDescriptorType, SimpleNamespace
@@ -95,6 +95,17 @@ def is_open(kind: type) -> bool:
 def is_own_module(module: str) -> bool:
     """Return whether a module belongs to the program, and not to a library."""
     return module.partition(".")[0] in _own_packages or not _is_library(module)
+
+
+def list_own_modules() -> list[str]:
+    """Return the sorted names of the program's imported modules."""
+    return _select_own_modules(tuple(sys.modules), frozenset(_own_packages))
+
+
+@lru_cache(maxsize=1)
+def _select_own_modules(names: tuple[str, ...], _packages: frozenset[str]) -> list[str]:
+    """A framework imports thousands of modules. The result is valid until a module or an own package is added."""
+    return sorted(filter(is_own_module, names))
 
 
 @cache

@@ -7,28 +7,29 @@ too. The objects of a library are not stored, because they may contain credentia
 from __future__ import annotations
 
 import sys
-from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import is_dataclass
 from numbers import Number
-from types import ModuleType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from zenmesh.agent.steps.captures.hashing import Hasher
 from zenmesh.agent.steps.captures.ownership import ProcessObjects
 from zenmesh.contrib._objects import (
     CONTAINERS,
+    SCALARS,
     VALUES,
     Contents,
     is_framework,
     is_own_module,
+    list_own_modules,
     read_attributes,
     read_contents,
 )
 from zenmesh.contrib._snapshots import Snapshot, are_same, is_lazy
 
 _STANDARD_DATA = ("argparse", "asyncio.queues", "collections", "queue")
+_LEAVES = frozenset(map(id, (*SCALARS, bool, FunctionType, BuiltinFunctionType)))  # a class may be unhashable
 
 
 def read_data(value: Any) -> Contents | None:
@@ -54,28 +55,36 @@ def may_hide_data(value: object) -> bool:
 
 
 def _find_globals() -> dict[int, tuple[str, object]]:
-    """Return the process's objects with their names, by `id`."""
+    """Return the process's objects with their names, by `id`. Tool calls wait for this, so it must be quick."""
     found: dict[int, tuple[str, object]] = {}
-    pending = deque[tuple[str, Any]](one for one in sorted(sys.modules.copy().items()) if is_own_module(one[0]))
-    while pending:
-        name, value = pending.popleft()
-        if issubclass(type(value), VALUES) or id(value) in found:  # `isinstance` would evaluate a lazy proxy
+    pending: list[tuple[str, Any]] = [(name, sys.modules.get(name)) for name in list_own_modules()]
+    for name, value in pending:  # which grows, so that each object gets its shortest name
+        if id(value) in found:
             continue
         found[id(value)] = name, value
-        with suppress(Exception):  # a proxy may raise anything
-            members = dict(_read_namespace(value, is_imported=name.rpartition(".")[0] in sys.modules) or {})
-            pending += ((f"{name}.{key}", item) for key, item in members.items() if key[:2] != "__")
+        try:
+            if members := _read_namespace(value, name):
+                pending.extend(
+                    (f"{name}.{key}", item)
+                    for key, item in dict(members).items()
+                    if key[:2] != "__" and id(type(item)) not in _LEAVES
+                )
+        except Exception:  # a proxy may raise anything
+            continue
     return found
 
 
-def _read_namespace(value: Any, *, is_imported: bool) -> Any:
+def _read_namespace(value: Any, name: str) -> Any:
     """Return the attributes of an object, or of a class or module that the program defines or imports."""
-    if issubclass(kind := type(value), ModuleType):
-        name = value.__name__
-        is_foreign = is_framework(name) or name in sys.stdlib_module_names or vars(value).get("__file__", "") is None
-        return vars(value) if not is_foreign and (is_imported or is_own_module(name)) else None
-    if issubclass(kind, type):
+    if issubclass(kind := type(value), type):  # `isinstance` would evaluate a lazy proxy
         return vars(value) if is_own_module(value.__module__) else None
+    if issubclass(kind, ModuleType):
+        module, is_imported = value.__name__, name.rpartition(".")[0] in sys.modules
+        if not (is_imported or is_own_module(module)) or module in sys.stdlib_module_names or is_framework(module):
+            return None
+        return None if vars(value).get("__file__", "") is None else vars(value)
+    if issubclass(kind, VALUES):
+        return None
     if issubclass(kind, CONTAINERS):
         return value._asdict() if hasattr(kind, "_asdict") else None
     return read_data(value)

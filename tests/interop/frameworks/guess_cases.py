@@ -16,7 +16,7 @@ import uuid
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import agents
 import httpx
@@ -139,6 +139,18 @@ async def test_a_replay_does_not_fill_the_outbox_of_the_process_again(framework)
 
     assert list_codes(await run_worker_async(worker, answers=["yes"])) == ["tool_change_lost"]
     assert sent == ["secret"]
+
+
+async def test_an_object_of_a_module_that_is_imported_later_belongs_to_the_process(framework, monkeypatch):
+    assert (await fill_and_ask(framework, Cart)).result == ["secret"]
+    monkeypatch.setitem(sys.modules, "late_import", module := ModuleType("late_import"))
+
+    def start_process():
+        module.outbox = Cart()
+        return module.outbox
+
+    run = await fill_and_ask(framework, start_process)
+    assert (run.result, list_codes(run)) == ([], ["tool_change_lost"])
 
 
 async def test_a_change_that_0_10_stored_for_an_object_of_the_process_is_not_restored(framework, monkeypatch):
