@@ -5,6 +5,7 @@ The frameworks run only in a loopback-only namespace or in the closed sandbox.
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -27,9 +28,10 @@ from tests.support.processes import Federation
 from tests.support.support_desk import CALLS, FRAMEWORKS, REPLY, ROOT, SupportDesk, write_examples
 from zenmesh.contrib._versions import SUPPORTED
 
-pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox, pytest.mark.first]
 
 CASES = Path(__file__).with_name("frameworks")
+PARTS = 4  # on a loaded machine, all the cases in one test would come close to the Makefile's HANG_S
 POLICY = '''
 from dataclasses import dataclass
 from zenmesh.agent import agent
@@ -47,11 +49,11 @@ policy.run()
 '''
 
 
-def run_cases(pattern: str, home: Path, python: Path | None = None, **variables: str) -> str:
+def run_cases(files: list[str], home: Path, python: Path | None = None, **variables: str) -> str:
     """The cases share one process, because importing the frameworks takes longer than most of them do."""
     options = ["-c", "/dev/null", "--rootdir", CASES, "--noconftest", "--import-mode=importlib", "--tb=native"]
     plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider"]
-    command = [python or pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob(pattern))]
+    command = [python or pypi.frameworks(), "-m", "pytest", *options, *plugins, *(CASES / one for one in files)]
     environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
     isolated = loopback_only(command, home=home, environment=environment)
     ran = subprocess.run(isolated, capture_output=True, text=True, timeout=1800)
@@ -59,12 +61,15 @@ def run_cases(pattern: str, home: Path, python: Path | None = None, **variables:
     return ran.stdout
 
 
-def test_cases_that_need_no_nodes(tmp_path: Path) -> None:
-    assert ", 1 skipped" in run_cases("*_cases.py", tmp_path), "only the conformance suite's MCP case may be skipped"
+@pytest.mark.parametrize("part", range(PARTS))
+def test_cases_that_need_no_nodes(tmp_path: Path, part: int) -> None:
+    files = sorted(one.name for one in CASES.glob("*_cases.py"))[part::PARTS]
+    skipped = re.findall(r", (\d+) skipped", run_cases(files, tmp_path))
+    assert skipped == ["1"] * ("conformance_cases.py" in files), "only the conformance suite may skip its MCP case"
 
 
 def test_the_oldest_supported_versions_work(tmp_path: Path) -> None:
-    run_cases("pattern_cases.py", tmp_path, pypi.oldest_frameworks())
+    run_cases(["pattern_cases.py"], tmp_path, pypi.oldest_frameworks())
 
 
 @pytest.mark.parametrize("extra", SUPPORTED)
@@ -86,7 +91,7 @@ def test_the_declared_versions_are_those_that_are_tested(extra: str) -> None:
 
 @pytest.mark.soak
 def test_every_scenario_with_a_crash_at_every_point(tmp_path: Path) -> None:
-    run_cases("scenario_cases.py", tmp_path, ZENMESH_EVERY_CRASH="1")
+    run_cases(["scenario_cases.py"], tmp_path, ZENMESH_EVERY_CRASH="1")
 
 
 def test_an_application_calls_a_remote_tool_through_a_client(tmp_path: Path) -> None:
@@ -94,7 +99,7 @@ def test_an_application_calls_a_remote_tool_through_a_client(tmp_path: Path) -> 
     with zenmesh.LocalFederation("shop") as mesh:
         mesh["shop"].lend("policy", [sys.executable, str(tmp_path / "policy.py")], mode="lines")
         mesh["shop"].lend("slow", ["sleep", "600"])
-        run_cases("applications.py", tmp_path / "user", ZENMESH_HOME=str(mesh.directory / "shop"))
+        run_cases(["applications.py"], tmp_path / "user", ZENMESH_HOME=str(mesh.directory / "shop"))
 
 
 def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_path: Path) -> None:
