@@ -38,9 +38,11 @@ SEPARATE :=
 
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
-# A test that hangs prints its stack and fails. By default, a stage would delete the temporary files of earlier stages.
+# A test that hangs prints its stack and ends its stage. By default, xdist would run it again in a new worker, and a
+# stage would delete the temporary files of earlier stages.
 PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=$(HANG_S) -o faulthandler_exit_on_timeout=true \
-	-o tmp_path_retention_count=8 $(HYPOTHESIS_PROFILE:%=--hypothesis-profile %) $(SLOWEST:%=--durations %)
+	--max-worker-restart 0 -o tmp_path_retention_count=8 \
+	$(HYPOTHESIS_PROFILE:%=--hypothesis-profile %) $(SLOWEST:%=--durations %)
 # Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
