@@ -75,6 +75,11 @@ def test_documented_names_exist(kind: str) -> None:
     assert {name: members for name, members in missing.items() if members} == {}
 
 
+def test_a_star_import_provides_the_documented_classes() -> None:
+    for module, _, name in (one.rpartition(".") for one in documented("class")):
+        assert name in getattr(resolve_name(module), "__all__", [name]), module
+
+
 def test_positional_parameters_keep_their_order() -> None:
     for name, members in documented("function").items():
         expected = members[: members.index("*")] if "*" in members else members

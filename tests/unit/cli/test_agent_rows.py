@@ -1,5 +1,8 @@
-"""Tables of agents stay short when a pool has many slots."""
+"""Tables of agents stay short when a pool has many slots, or members have many pools."""
 
+from types import SimpleNamespace
+
+from frontends.cli.work import agents
 from frontends.cli.work.agent_rows import merge_repeats
 
 
@@ -19,3 +22,13 @@ def test_only_long_runs_of_identical_agents_are_merged():
 
 def test_a_range_never_includes_an_unlisted_agent():
     assert list(merge_repeats(table := rows("a", range(1, 40, 2)))) == table
+
+
+def test_only_three_private_pools_get_a_command(monkeypatch, capsys):
+    result = {"agents": [], "offers": [], "without_access": [{"swarm": "beta", "type": type_} for type_ in "abcde"]}
+    node = SimpleNamespace(call=lambda operation: result, status=lambda: {"swarm": "alpha"})
+    monkeypatch.setattr(agents, "node_of", lambda home, credentials: node)
+    agents.agents()
+    printed = capsys.readouterr().out
+    assert [f"`zenmesh lend {type_} --add alpha`" in printed for type_ in "abcde"] == [True] * 3 + [False] * 2
+    assert printed.endswith("which are not lent to you: d, e\n")
