@@ -99,7 +99,8 @@ def is_own_module(module: str) -> bool:
 
 def list_own_modules() -> list[str]:
     """Return the sorted names of the program's imported modules."""
-    return _select_own_modules(tuple(sys.modules), frozenset(_own_packages))
+    names = tuple(sys.modules.copy())  # a finalizer or another thread may import a module meanwhile
+    return _select_own_modules(names, frozenset(_own_packages))
 
 
 @lru_cache(maxsize=1)
