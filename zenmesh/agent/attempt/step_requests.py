@@ -18,6 +18,8 @@ from zenmesh.agent_contract import CANCELLING, HISTORY, NEW_KEY, SESSION_STATE, 
 MAX_RESULT = 8 << 20  # bytes of JSON
 MAX_SMALL = 1 << 20  # of a call's input
 _MAX_OPEN = 8  # unanswered requests; further ones are queued
+_MAX_WITH_ACTIONS = 1000  # the results of once-only steps may raise that to this many, because they cannot be redone
+_MAX_OPEN_BYTES = _MAX_OPEN * MAX_RESULT  # the node's limit
 
 Answer = dict[str, Any]  # the node's `step` message
 OnAnswer = Callable[[Answer], None]
@@ -28,9 +30,14 @@ _encode = json.JSONEncoder(ensure_ascii=False).encode
 class _Request(NamedTuple):
     op: str
     name: str
-    fields: dict[str, object]
+    fields: dict[str, Any]
     on_answer: OnAnswer
     is_peek: bool = False
+
+    @property
+    def size(self) -> int:
+        """An upper bound for the size of its value."""
+        return len(self.fields.get("value_json", b"")) or MAX_RESULT * ("value" in self.fields)
 
 
 class Reply:
@@ -53,7 +60,9 @@ class StepRequests:
         self._ids = itertools.count(1)
         # `attempt.changes` guards the fields below.
         self._queued: deque[_Request] = deque()
+        self._action_results: deque[_Request] = deque()  # of once-only steps; they are sent before those in `_queued`
         self._open: dict[int, _Request] = {}
+        self._open_bytes = 0
         self._waits = 0  # the open requests that wait for a subtask or a question
         self._sent: set[str] = set()  # the steps whose results this attempt has sent
         self._inherited: int | None = None  # how many steps earlier attempts have stored
@@ -180,10 +189,8 @@ class StepRequests:
         with self._attempt.changes:
             if op == "get_step" and name in self._answered:
                 on_answer(self._answered.pop(name))
-            elif fields.get("once") and op == "put_step":  # it must precede the end of the permission to act
-                self._send_now(request)
             else:
-                self._queued.append(request)
+                (self._action_results if op == "put_step" and fields.get("once") else self._queued).append(request)
                 self._send_queued()
 
     def on_answer(self, answer: Answer) -> None:
@@ -192,6 +199,7 @@ class StepRequests:
             if (request := self._open.pop(answer["id"], None)) is None:
                 return
             self._waits -= request.op == "wait_call"
+            self._open_bytes -= request.size
             if self._inherited is None:
                 self._inherited = answer.get("count")
             self._is_cancelling |= answer.get("count") == CANCELLING
@@ -208,14 +216,23 @@ class StepRequests:
 
     def _send_queued(self) -> None:
         """Send requests while there is room. An attempt that is stopping sends all its results, and nothing new."""
-        while self._queued and (self._attempt.is_stopping or len(self._open) - self._waits < _MAX_OPEN):
+        while self._action_results and (self._has_room() or self._fits(self._action_results[0])):
+            self._send_now(self._action_results.popleft())
+        while self._queued and self._has_room():
             request = self._queued.popleft()
             if not self._attempt.is_stopping or request.op in ("put_step", "cancel_call"):
                 self._send_now(request)
 
+    def _has_room(self) -> bool:
+        return len(self._open) - self._waits < _MAX_OPEN or self._attempt.is_stopping
+
+    def _fits(self, request: _Request) -> bool:
+        return len(self._open) < _MAX_WITH_ACTIONS and self._open_bytes + request.size <= _MAX_OPEN_BYTES
+
     def _send_now(self, request: _Request) -> None:
         self._open[id_ := next(self._ids)] = request
         self._waits += request.op == "wait_call"
+        self._open_bytes += request.size
         self._attempt.send(request.op, id=id_, name=request.name, **request.fields)
 
 

@@ -50,7 +50,7 @@ class OnceActions:
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._queued: dict[str, float | None] = {}  # the timeouts of the requests that are not sent yet, by key
         self._open: set[str] = set()  # the keys whose requests are sent, and not answered
-        self._unstored = 0  # the results of steps that are sent, and not confirmed
+        self._unstored: set[str] = set()  # the keys of the steps whose results the borrower has not confirmed
         attempt.on_stop.append(self._wake_all)
 
     async def run(
@@ -132,10 +132,14 @@ class OnceActions:
             self._attempt.granted.discard(key)
             self._attempt.cancel_soon()
 
-    def count_unstored(self, change: int) -> None:
-        """Count a step's result that was sent or confirmed, so that actions do not outrun their storage."""
+    def begin_storing(self, key: str) -> None:
+        """Hold back requests for `key` until `end_storing`, because they could overtake its queued result."""
         with self._attempt.changes:
-            self._unstored += change
+            self._unstored.add(key)
+
+    def end_storing(self, key: str) -> None:
+        with self._attempt.changes:
+            self._unstored.discard(key)
             self._send_queued()
 
     def on_answer(self, answer: dict[str, Any]) -> None:
@@ -189,8 +193,10 @@ class OnceActions:
             self._answers.setdefault(key, None)
 
     def _send_queued(self) -> None:
-        while self._queued and len(self._open) + self._unstored < _MAX_OPEN and not self._attempt.is_stopping:
-            self._open.add(key := next(iter(self._queued)))
+        while len(self._open) + len(self._unstored) < _MAX_OPEN and not self._attempt.is_stopping:
+            if (key := next((one for one in self._queued if one not in self._unstored), None)) is None:
+                return
+            self._open.add(key)
             self._attempt.node.send("effect", key=key, poll=True, timeout_s=self._queued.pop(key))
 
     def _take_answer(self, key: str) -> str:

@@ -437,10 +437,10 @@ class _Use:
         reply = Reply()
 
         def on_answer(answer: Answer) -> None:
-            context.once.count_unstored(-1)
+            context.once.end_storing(name)
             reply(answer)
 
-        context.once.count_unstored(1)
+        context.once.begin_storing(name)
         context.requests.send("put_step", name, on_answer, once=True, **fields)
         self._sent = reply, fields
         context.once.end_action(name)
