@@ -1,8 +1,9 @@
 """The CPU time of zenmesh and of Restate on the paths that `durable_engines` does not time, at two sizes each.
 
 A figure covers all processes (client, node, worker and web server), less what they use when idle, and is the median
-of `ROUNDS` runs. Each ratio is zenmesh's time over Restate's. The growth is zenmesh's cost per unit of work at the
-large size over that at the small size, so more than 1 means that the cost grows faster than the work.
+of `ROUNDS` rounds in each of two runs. Restate's two runs lie between zenmesh's, so that a drift in the machine's
+speed affects both alike. Each ratio is zenmesh's time over Restate's. The growth is zenmesh's cost per unit of work
+at the large size over that at the small size, so more than 1 means that the cost grows faster than the work.
 
 To measure only some paths, name them in a variable: `ENGINE_PATHS="resume https" python -m benchmarks engine_paths`.
 """
@@ -11,13 +12,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from functools import partial
+from operator import add
 from statistics import median
 
 from benchmarks.durable_engines import install_restate, lacks_disk, measure, peer_python
 from benchmarks.engines.paths import WORKLOADS, Usage
 from benchmarks.report import Figure, lacks, left_out
 
-ROUNDS = 3
+ROUNDS = 2
 MAX_GROWTH = 2.0
 
 # Limits for the ratio to Restate, at the small and at the large size.
@@ -42,10 +45,11 @@ def run() -> Iterator[Figure]:
         return
     names = os.environ.get("ENGINE_PATHS", "").split() or list(WORKLOADS)
     arguments = ROUNDS, *map(list(WORKLOADS).index, names)
-    ours = measure("zenmesh_paths", "paths", *arguments)
-    theirs = measure("restate_paths", "paths", *arguments, python=peer_python(), path=install_restate())
+    zenmesh = partial(measure, "zenmesh_paths", "paths", *arguments)
+    restate = partial(measure, "restate_paths", "paths", *arguments, python=peer_python(), path=install_restate())
+    first, second, third, last = zenmesh(), restate(), restate(), zenmesh()
     for name in names:
-        yield from _compare(name, ours[name], theirs[name])
+        yield from _compare(name, list(map(add, first[name], last[name])), list(map(add, second[name], third[name])))
 
 
 def _compare(name: str, ours: list[list[Usage]], theirs: list[list[Usage]]) -> Iterator[Figure]:
