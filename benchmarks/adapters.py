@@ -14,7 +14,7 @@ from tests.support import pypi
 
 ROUNDS = 3
 TURNS = 10, 100
-LIMITS = {"pydantic_ai": 5.0, "openai_agents": 5.0, "langgraph": 5.0}
+LIMITS = {"pydantic_ai": 4.0, "openai_agents": 3.0, "langgraph": 3.0}
 
 
 def run() -> Iterator[Figure]:

@@ -25,17 +25,17 @@ MAX_GROWTH = 2.0
 
 # Limits for the ratio to Restate, at the small and at the large size.
 LIMITS = {
-    "steps": (1.3, 1.3),
-    "once": (4.0, 3.5),
-    "loop": (1.9, 2.6),
-    "resume": (4.5, 5.0),
-    "fanout": (1.9, 2.9),
+    "steps": (1.1, 1.1),
+    "once": (2.0, 2.1),
+    "loop": (1.3, 1.6),
+    "resume": (2.9, 3.6),
+    "fanout": (1.9, 2.6),
     "input": (1.6, 1.6),
-    "result": (1.6, 1.8),
+    "result": (1.5, 1.6),
     "state": (2.0, 2.0),
-    "threads": (2.2, 2.2),
+    "threads": (1.7, 1.8),
     "backlog": (1.6, 1.9),
-    "https": (2.0, 3.3),
+    "https": (2.0, 2.8),
 }
 
 

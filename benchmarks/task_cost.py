@@ -23,7 +23,7 @@ from wire.time import MILLISECOND
 IN_FLIGHT, WARM_UP_WAVES, WAVES = 100, 2, 3
 CLIENT_PAUSE = 75 * MILLISECOND  # how often the client looks for the end of a wave
 # By row: the lender, and the limit. By default, another swarm lends five agents, so the other tasks are queued.
-LENDERS = {"its own agents": ("alpha", 1950), "another swarm's agents": ("beta", 3250)}
+LENDERS = {"its own agents": ("alpha", 1850), "another swarm's agents": ("beta", 3100)}
 
 
 def run() -> Iterator[Figure]:
