@@ -116,8 +116,8 @@ class Contents:
         packages = [Path(location) for package in imports.packages for location in package.locations]
         self._projects = [*map(os.path.realpath, self.directories), *(str(one.parent.resolve()) for one in packages)]
         # The node provides `zenmesh`, so its source tree is only needed if the worker is defined there.
-        if not any(str(path.parent) == own_files.ROOT for path in packages):
-            self.directories.pop(own_files.ROOT, None)
+        if (root := Path(own_files.ROOT).resolve()) not in (path.parent.resolve() for path in packages):
+            self.directories = {name: one for name, one in self.directories.items() if Path(name).resolve() != root}
         for package in imports.packages:
             for location in map(Path, package.locations):
                 if package.origin or _has_code(location):

@@ -19,7 +19,7 @@ from jwt.algorithms import ECAlgorithm
 
 from bootstrap.daemon.pools import pools_of
 from bootstrap.daemon.releases import contents
-from bootstrap.daemon.releases.contents import Contents, Imports, SearchDirectory
+from bootstrap.daemon.releases.contents import Contents, Imports, Package, SearchDirectory
 from bootstrap.daemon.releases.deployment import Deployment
 from bootstrap.daemon.releases.early_start import guess_concurrency
 from bootstrap.daemon.releases.private_keys import contains_private_key
@@ -150,6 +150,18 @@ def test_an_installed_project_is_copied_only_if_it_was_built_on_this_machine(pro
         write(tmp_path / "site-packages", {f"{name}.py": ""})
     found = contents.find_imports(sys.executable, "app:work", [str(project), str(tmp_path / "site-packages")], {})
     assert {package.name for package in found.packages} & {"mine", "conda"} == {"mine"}
+
+
+@pytest.mark.parametrize("name", ["checkout", "link"])
+def test_zenmeshs_source_tree_is_copied_only_for_a_worker_in_it(tmp_path: Path, monkeypatch, name: str) -> None:
+    write(tmp_path / "checkout", {"app.py": "", "other.py": ""})
+    (tmp_path / "link").symlink_to("checkout")
+    monkeypatch.setattr(contents.own_files, "ROOT", str(tmp_path / "checkout"))
+    top = tmp_path / name
+    directories, worker = {str(top): SearchDirectory(["app", "other"], [])}, str(top / "app.py")
+    assert Contents(Imports(directories, [], [], []), (), ()).files == set()
+    found = Contents(Imports(directories, [], [], [Package("app", worker, [worker])]), (), ())
+    assert names_in(found, top) == {"app.py", "other.py"}
 
 
 def test_data_that_exceeds_the_limit_can_be_read_in_place(project: Path, monkeypatch) -> None:
