@@ -7,6 +7,7 @@ few models.
 
 from __future__ import annotations
 
+import gc
 import sys
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec
@@ -21,11 +22,14 @@ def import_acp_lean() -> None:
     spec = None if "acp" in sys.modules else find_spec("acp")
     if spec is None or spec.loader is None:
         return
+    gc.disable()  # importing creates little garbage
     package = sys.modules["acp"] = module_from_spec(spec)
     settings = import_module("acp._schema_base").BaseModel.model_config
     settings.update(defer_build=True, use_attribute_docstrings=False)
     import_module("pydantic").RootModel.model_config["defer_build"] = True  # the base of its unions
     spec.loader.exec_module(package)
+    gc.freeze()
+    gc.enable()
 
 
 def build_validators() -> None:
