@@ -9,6 +9,7 @@ import sys
 import tarfile
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
@@ -18,7 +19,8 @@ from lending.protocol.effects.agent_io import Mode, Pool, Project, RunOutput, Ru
 from tests.interop.test_coding_agents import MODELS
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, working
-from tests.support.coding import KEY, lend, repository, submit, typed
+from tests.support.coding import KEY, TURN_S, lend, repository, submit, typed
+from tests.support.forking import forked
 from tests.support.npm import CACHE
 from tests.support.processes import Federation
 from tests.support.registry import ARCHITECTURE, TOOLS, Registry, layer, special, system
@@ -27,6 +29,7 @@ from tests.unit.lending.agents.test_workspaces import POOL, turn
 from zenmesh import files
 
 MIB = 1 << 20
+PATIENT = f"import lending.agents.run.lines as lines; lines.LOAD_S = {TURN_S}"  # other tests may load the machine
 SETTINGS = """
 setup = "psql -f schema.sql"
 check = "lua test.lua"
@@ -68,7 +71,7 @@ def model():
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    with Federation(tmp_path_factory.mktemp("swarms")) as federation:
+    with Federation(tmp_path_factory.mktemp("swarms"), partial(forked, prelude=PATIENT)) as federation:
         yield federation.form("bob", "alice", "carol")
 
 

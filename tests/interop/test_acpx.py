@@ -21,11 +21,12 @@ pytestmark = [pytest.mark.processes, pytest.mark.node]
 
 ACPX = "acpx@0.19.1"
 CART = "def total(prices):\n    return max(prices)\n"
-# The owner of acpx's queue keeps the agent. Killed with the namespace while it exits, it would leave a lock behind.
+# The owner of acpx's queue keeps the agent. Its locks contain process IDs, which mean nothing in the next namespace.
 STOP_OWNER = """
 owner=$(grep -ls '__queue-owne[r]' /proc/[0-9]*/cmdline | cut -d/ -f3)
 kill $owner
 while kill -0 $owner 2>/dev/null; do sleep 0.1; done
+rm -rf "$HOME/.acpx/queues"
 """
 
 
