@@ -96,7 +96,7 @@ def _possible_inputs(size: Size, meter: Meter, usage: Usage) -> list[dict[str, i
     unknown = max(0, rest - meter.as_text.get("input_text_tokens", 0))
     guesses: list[dict[str, int]] = [{}]
     if size.audio_s and meter.kinds.keys().isdisjoint(_AUDIO_COUNTS):
-        guesses.append({"input_audio_tokens": rest, "audio_seconds": size.audio_s})
+        guesses.append({"input_audio_tokens": unknown, "audio_seconds": size.audio_s})
     if size.has_video and "input_video_tokens" not in meter.kinds:
         guesses.append({"input_video_tokens": unknown})
     if "input_image_tokens" not in meter.kinds and (most := rest if size.has_pages else size.images * IMAGE_TOKENS):

@@ -239,6 +239,11 @@ def size_with(part):
         ({"mimetype": "application/pdf", "data": AUDIO}, {"usage": {"prompt_tokens": 100}}, 100 * 2.5),
         (
             {"inputaudio": {"data": AUDIO}},
+            {"usage": {"prompt_tokens": 100, "prompt_tokens_details": {"text_tokens": 30}}},
+            30 * 2.5 + 70 * 32,
+        ),
+        (
+            {"inputaudio": {"data": AUDIO}},
             {"usage": {"prompt_tokens": 100, "prompt_tokens_details": {"audio_tokens": 10}}},
             90 * 2.5 + 10 * 32,
         ),
