@@ -58,8 +58,10 @@ def access_text(pools: Sequence[tuple[str, str]], me: str) -> str:
 
     `pools` contains a (lender, agent type) pair for each pool that this swarm is not allowed to borrow.
     """
-    asks = (f"{lender} to run `zenmesh lend {type_} --add {me}`" for lender, type_ in pools[:MAX_NAMED])
-    return f"ask {', or '.join(asks)}"
+    commands: dict[str, list[str]] = {}
+    for lender, type_ in pools[:MAX_NAMED]:
+        commands.setdefault(lender, []).append(f"`zenmesh lend {type_} --add {me}`")
+    return "ask " + ", or ".join(f"{lender} to run {' or '.join(its)}" for lender, its in commands.items())
 
 
 def payer_text(type_: str, lenders: Sequence[str] = ()) -> str:

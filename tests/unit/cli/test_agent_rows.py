@@ -31,4 +31,5 @@ def test_only_three_private_pools_get_a_command(monkeypatch, capsys):
     agents.agents()
     printed = capsys.readouterr().out
     assert [f"`zenmesh lend {type_} --add alpha`" in printed for type_ in "abcde"] == [True] * 3 + [False] * 2
+    assert printed.count("beta") == 1
     assert printed.endswith("which are not lent to you: d, e\n")
