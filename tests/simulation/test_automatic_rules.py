@@ -22,7 +22,7 @@ def fleet(seed):
     return replace(named("shared", seed=seed), autopilot=False, rollout=(), liar=None)
 
 
-@pytest.mark.parametrize("seed", range(1, 100 if SOAK else 3))
+@pytest.mark.parametrize("seed", range(1, 100 if SOAK else 2))
 @pytest.mark.parametrize("draw", [governed, fleet])
 def test_voters_adopt_rules_8_with_few_proposals_despite_faults(monkeypatch, draw, seed):
     proposers, contexts, open_, begin = [], [], Voting.open, RulesUpgrade.begin

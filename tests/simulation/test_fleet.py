@@ -94,7 +94,7 @@ class Fleet(FleetWorld):
         perform(self, Disk(at_ms=0, host=name, fault=DiskFault.LOST))
 
 
-@pytest.mark.parametrize("seed", range(1000, 1200 if SOAK else 1002))
+@pytest.mark.parametrize("seed", range(1000, 1200 if SOAK else 1001))
 def test_fleet_founds_one_federation_despite_crashes_partitions_and_wiped_disks(seed: int) -> None:
     assert run(named("founding", seed=seed)).violation is None
 

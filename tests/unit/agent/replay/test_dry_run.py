@@ -55,7 +55,7 @@ def edit(program: list, rng: random.Random) -> list:
     return program
 
 
-@pytest.mark.parametrize("seed", seeds(0, 12, 300))
+@pytest.mark.parametrize("seed", seeds(0, 6, 306))
 def test_a_dry_run_agrees_with_the_attempt_after_a_random_edit(seed: int, monkeypatch) -> None:
     monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.3)
     rng, ledger, loop = random.Random(seed), Ledger(), "asyncio" if seed % 3 else "trio"

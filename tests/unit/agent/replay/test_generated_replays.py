@@ -90,14 +90,14 @@ def seeds(quick: int, long: int, soak: int) -> list:
     return [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)]
 
 
-@pytest.mark.parametrize("seed", seeds(0, 8, 300))
+@pytest.mark.parametrize("seed", seeds(0, 4, 304))
 def test_a_program_takes_one_path_under_asyncio(seed: int, monkeypatch) -> None:
     if seed % 2:
         delay_answers(monkeypatch, seed)
     check_program(seed, "asyncio", LEAVES + SINCE_0_10 + 2 * (ANY_LOOP + ASYNCIO))
 
 
-@pytest.mark.parametrize("seed", seeds(0, 4, 100))
+@pytest.mark.parametrize("seed", seeds(0, 2, 102))
 def test_a_program_takes_one_path_under_trio(seed: int) -> None:
     check_program(1000 + seed, "trio", LEAVES + SINCE_0_10 + 3 * ANY_LOOP)
 

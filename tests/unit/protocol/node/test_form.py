@@ -24,6 +24,7 @@ from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
+from tests.support.cases import in_soak
 from tests.support.governed import refused, result, status
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
@@ -338,7 +339,7 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(3), *in_soak(*range(3, 8))])
 def test_an_operational_node_is_a_member_on_its_own_chain(seed: int) -> None:
     """An operational node must find itself on its chain, or it would refuse commands. The risk is a chain with one
     member, which gives the node no peer to wait for.

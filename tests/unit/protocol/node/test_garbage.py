@@ -57,7 +57,7 @@ def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageT
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("seed", [*range(5), *in_soak(*range(5, 20))])
+@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 20))])
 def test_the_node_survives_mutated_real_messages(seed: int) -> None:
     sim = sim_with_stranger()
     rng = Rng(seed)

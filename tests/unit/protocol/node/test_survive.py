@@ -12,6 +12,7 @@ from mesh.protocol.commands import Failure, GetPeers, MemoryGet, MemoryPut, Succ
 from mesh.protocol.effects import RecordKind, Send
 from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
+from tests.support.cases import in_soak
 from tests.support.governed import put, read_only, refused, result
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation, formed
@@ -84,7 +85,7 @@ def test_partitioned_nodes_converge_soon_after_the_partition_heals(sim: SimFeder
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 5))])
 def test_nodes_converge_after_message_loss(seed: int) -> None:
     sim = formed(*THREE, seed=seed)
     sim.world.lose(0.2)

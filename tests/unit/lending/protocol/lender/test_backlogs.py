@@ -179,7 +179,7 @@ def test_a_borrower_cannot_fill_the_lender():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 40))])
+@pytest.mark.parametrize("seed", [0, *in_soak(*range(1, 40))])
 def test_batch_survives_crashes_and_disconnects(seed):
     rng = random.Random(seed)
     sim, agents = quick(rng.sample(range(300), 1), beta=pool(count=2), gamma=pool())

@@ -525,7 +525,7 @@ def test_tasks_survive_a_compaction() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(3), *in_soak(*range(3, 8))])
+@pytest.mark.parametrize("seed", [0, *in_soak(*range(1, 8))])
 def test_every_task_ends_while_machines_crash(seed: int) -> None:
     """Borrowers and lenders are killed again and again; each effect happens once."""
     sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
