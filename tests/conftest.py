@@ -6,10 +6,11 @@ and the tests marked `soak` run too. `make check` draws few examples: `pytest --
 
 from __future__ import annotations
 
-import gc
 import os
 import subprocess
 from collections.abc import Iterator
+from subprocess import DEVNULL
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -23,6 +24,8 @@ from tests.support.needs import NEEDS, SOAK, require
 from zenmesh.common import own_files
 
 surroundings.settle()
+
+pytest_plugins = ["tests.support.less_garbage_collection"]
 
 _REPORT = os.environ.pop(stages.REPORT, os.devnull)  # a pytest that a test starts adds nothing to it
 
@@ -50,6 +53,15 @@ def _offline(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _forked_helpers(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fork the nodes of a `LocalFederation`, except in the tests of how it starts and stops them."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.path.parent.name in ("workers", "client", "web"):
+            patch.setattr("zenmesh.client.helper.subprocess", SimpleNamespace(Popen=forking.helper, DEVNULL=DEVNULL))
+        yield
+
+
 @pytest.fixture
 def forks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fork the commands and nodes that this test starts through `subprocess`."""
@@ -72,20 +84,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_sessionstart() -> None:
-    """Skip disk syncs, and collect garbage less often, because tests make many objects and few cycles."""
-    gc.set_threshold(20_000)
+    """Skip disk syncs and the watch on zenmesh's own files."""
     os.fsync = lambda descriptor: None  # in this process only: real nodes still sync
     own_files.watch = lambda: None  # after an in-process `run`, its import hook would slow down all later tests
-
-
-def pytest_collection_finish() -> None:
-    """Exclude the collected modules and tests from garbage collection, because they live until the end."""
-    gc.freeze()
-
-
-def pytest_sessionfinish() -> None:
-    """Exclude the tests' caches from garbage collection too, which pytest runs several times before it exits."""
-    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -52,7 +52,7 @@ policy.run()
 def run_cases(files: list[str], home: Path, python: Path | None = None, **variables: str) -> str:
     """The cases share one process, because importing the frameworks takes longer than most of them do."""
     options = ["-c", "/dev/null", "--rootdir", CASES, "--noconftest", "--import-mode=importlib", "--tb=native"]
-    plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider"]
+    plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider", "-p", "tests.support.less_garbage_collection"]
     command = [python or pypi.frameworks(), "-m", "pytest", *options, *plugins, *(CASES / one for one in files)]
     environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
     isolated = loopback_only(command, home=home, environment=environment)

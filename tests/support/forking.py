@@ -47,6 +47,11 @@ _RARE = ("frontends.coding.acp.", "frontends.coding.chat.", "frontends.mcp.", "l
 _RARE += ("frontends.a2a.", "frontends.acp.", "frontends.chat.")  # the last two are in 0.11
 _RARE += ("bootstrap.acp.", "bootstrap.chat.", "bootstrap.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")  # old paths
 _LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
+_AS_HELPER = """
+import os, subprocess, frontends.cli.helper.forking as nodes
+nodes.preload_node, nodes.launch_node = lambda: None, subprocess.Popen
+os.getppid = lambda: {caller}  # the helper exits if its parent is another process
+"""
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
 
@@ -124,6 +129,13 @@ class forked(subprocess.Popen[Any]):
         assert told, f"the process that forks has died, and with it {self.args}"
         self._report.close()
         return self.pid, int(told)
+
+
+def helper(command: list[str], **options: Any) -> subprocess.Popen[Any]:
+    """Start the client's helper process as a fork, which also forks its nodes."""
+    if not AVAILABLE or _for_python(os.environ) != _SETTINGS:
+        return subprocess.Popen(command, **options)
+    return forked(command, prelude=_AS_HELPER.format(caller=os.getpid()), **options)
 
 
 def _module_and_arguments(command: Any) -> list[str]:
