@@ -35,6 +35,10 @@ unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 # .ci/run sets SEPARATE to the parts of test-all that it runs separately.
 SEPARATE :=
+# It runs the slow tests in two passes. ONLY is a pass's marker expression, and UNTIL is its deadline in Unix time.
+ONLY :=
+UNTIL :=
+PASS := $(if $(ONLY),and $(ONLY))
 
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
@@ -42,7 +46,7 @@ TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
 # stage would delete the temporary files of earlier stages.
 PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=$(HANG_S) -o faulthandler_exit_on_timeout=true \
 	--max-worker-restart 0 -o tmp_path_retention_count=8 \
-	$(HYPOTHESIS_PROFILE:%=--hypothesis-profile %) $(SLOWEST:%=--durations %)
+	$(HYPOTHESIS_PROFILE:%=--hypothesis-profile %) $(SLOWEST:%=--durations %) $(UNTIL:%=--covered-until=%)
 # Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
@@ -148,24 +152,25 @@ test-long: $(READY)
 		$(filter-out $(SEPARATE),test-long-nodes test-long-simulated test-long-examples)
 
 test-long-nodes: $(READY)
-	$(STAGE) nodes $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
+	$(STAGE) nodes $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long $(PASS)" \
 		tests $(addprefix --ignore=,$(INTEROP) $(SIMULATED))
 
 test-long-simulated: $(READY)
-	$(STAGE) simulated nice -n 5 $(PYTEST) -n $(JOBS) $(BY_FILE) -m "$(ANY_USER) and long" $(SIMULATED)
+	$(STAGE) simulated nice -n 5 $(PYTEST) -n $(JOBS) $(BY_FILE) -m "$(ANY_USER) and long $(PASS)" $(SIMULATED)
 
 test-long-examples: $(READY)
 	$(STAGE) examples $(PYTEST) -m long examples
 
 test-root: $(READY)
 	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) --dist worksteal --no-skips \
-		-m "(root or netns) and not soak" $$(grep -rlE --include='test_*.py' --exclude-dir=interop 'mark\.(root|netns)' tests)
+		-m "(root or netns) and not soak $(PASS)" \
+		$$(grep -rlE --include='test_*.py' --exclude-dir=interop 'mark\.(root|netns)' tests)
 
 downloads: $(READY)
 	$(BIN)/python -m tests.support.downloads
 
 interop: $(READY)
-	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" \
+	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak $(PASS)" \
 		$(INTEROP) $$(grep -rl --include='test_*.py' mark.history tests/code)
 
 bench: $(READY)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from collections.abc import Iterator
 from subprocess import DEVNULL
 from types import SimpleNamespace
@@ -28,6 +29,7 @@ surroundings.settle()
 pytest_plugins = ["tests.support.less_garbage_collection"]
 
 _REPORT = os.environ.pop(stages.REPORT, os.devnull)  # a pytest that a test starts adds nothing to it
+_TOO_LATE = "tests that other tests cover, for lack of time. To run: pytest -m covered_by tests"
 
 # Set everything explicitly, because the defaults of Hypothesis differ when $CI is set.
 _UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}  # the machine may be loaded
@@ -70,6 +72,7 @@ def forks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail tests that lack something on this machine")
+    parser.addoption("--covered-until", type=float, metavar="UNIX_TIME", help="start no `covered_by` test after this")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -92,6 +95,9 @@ def pytest_sessionstart() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip tests with unmet requirements. Tests with `monkeypatch` get no cached world, which lacks their patch."""
+    deadline = item.config.getoption("--covered-until")
+    if deadline and item.get_closest_marker("covered_by") and time.time() > deadline:
+        pytest.skip(_TOO_LATE)
     for marker in item.iter_markers():
         if marker.name in NEEDS:
             require(marker.name)
@@ -111,7 +117,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         while isinstance(skip, BaseExceptionGroup):  # pytest-trio drops the reason
             skip = skip.exceptions[0]
         report.longrepr = (*report.longrepr[:2], str(skip))
-    if report.skipped and item.config.getoption("--no-skips"):
+    if report.skipped and item.config.getoption("--no-skips") and not report.longrepr[-1].endswith(_TOO_LATE):
         report.outcome, report.longrepr = "failed", report.longrepr[-1]
     if report.failed:
         report.sections.append(("once more", f"{'ZENMESH_SOAK=1 ' * SOAK}.venv/bin/pytest '{item.nodeid}'"))
