@@ -38,7 +38,20 @@ def run_program(launch, *arguments):
     assert program.returncode == 0, errors
 
 
-@pytest.mark.parametrize(("version", "shown"), [("0.10", "0.10.0"), ("0.2", "0.5 or older")])
+@pytest.mark.parametrize(
+    ("version", "shown"),
+    [
+        pytest.param(
+            "0.10",
+            "0.10.0",
+            marks=pytest.mark.covered_by(
+                "tests/interop/test_client_versions.py::test_an_older_node_is_refused_but_can_be_stopped",
+                "tests/unit/client/test_node_versions.py::test_an_older_node_is_refused_before_it_receives_an_operation",
+            ),
+        ),
+        ("0.2", "0.5 or older"),
+    ],
+)
 def test_an_older_node_is_refused_but_can_be_stopped(tmp_path, release, version, shown):
     with Federation(tmp_path) as federation:
         home = create_old_home(federation, release(COMMITS[version])).run()
