@@ -116,6 +116,13 @@ def boot_copy(original: Path, copy: Path) -> Node:
     return boot(copy)
 
 
+@pytest.mark.covered_by(
+    "tests/processes/test_byte_flips.py::test_flipped_byte_is_repaired_or_reported",
+    "tests/processes/test_federation.py::test_no_acknowledged_write_is_lost_by_kill_9",
+    "tests/unit/protocol/node/test_survive.py"
+    "::test_own_batches_after_a_gap_on_disk_are_applied_once_peers_fill_the_gap",
+    "tests/unit/store/test_store.py::test_damage_in_the_middle_is_reported_and_the_rest_is_returned",
+)
 def test_a_damaged_journal_is_repaired_from_the_others(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.form("alpha", "beta", "gamma")

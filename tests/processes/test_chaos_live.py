@@ -38,6 +38,12 @@ def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
 
 
 @pytest.mark.netns
+@pytest.mark.covered_by(
+    "tests/processes/test_chaos_live.py::test_two_lans_and_a_failing_uplink",
+    "tests/processes/test_chaos_live.py::test_three_fully_partitioned_swarms_keep_working_and_converge",
+    "tests/processes/test_chaos_live.py::test_nodes_recover_from_a_kill_with_gossip_only_writes",
+    "tests/unit/live/test_live_timeline.py::test_a_partition_lasts_until_it_is_healed_and_has_two_sides",
+)
 def test_partition_scenario_passes_on_network_namespaces(tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     (tmp_path / "homes").mkdir()
@@ -70,6 +76,11 @@ def test_nodes_recover_from_a_kill_with_gossip_only_writes(tmp_path: Path) -> No
     assert "published" in {data["kinds"][record[2]] for record in data["records"] if batch in record[3:]}
 
 
+@pytest.mark.covered_by(
+    "tests/processes/test_chaos_live.py::test_three_swarms_lend_to_each_other",
+    "tests/unit/live/test_live_settings.py::test_the_high_load_is_a_thousand_tasks_a_minute_for_a_hundred_agents",
+    "tests/unit/live/test_live_checks.py::test_each_check_detects_its_violation",
+)
 def test_scaled_down_high_load_scenario_passes(tmp_path: Path) -> None:
     told = live(tmp_path, "high-load", "--swarms", "2", "--for", "2s", "--no-root")
     tasks = told["happened"]["tasks"]
@@ -82,6 +93,12 @@ def test_byzantine_node_without_root(tmp_path: Path) -> None:
     assert told["happened"]["decisions"]["approved"] >= 2
 
 
+@pytest.mark.covered_by(
+    "tests/processes/test_chaos_live.py::test_link_faults_on_namespaces_report_unsupported_ones",
+    "tests/processes/test_federation_fixture.py::test_overlapping_link_faults_end_separately",
+    "tests/unit/live/test_live_plan.py::test_backend_reports_unsupported_faults",
+    "tests/unit/live/test_live_relays.py::test_briefly_impaired_path_preserves_order",
+)
 def test_all_link_faults_work_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
     assert (told["ground"], told["left_out"]) == ("loopback relays", [])

@@ -118,7 +118,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield Cluster(federation, crash_point)
 
 
-@pytest.mark.parametrize("row", ROWS)
+SIMULATED = pytest.mark.covered_by(
+    "tests/processes/test_crashed_queens.py::test_federation_recovers_from_each_crash_point",
+    "tests/simulation/test_crash_points.py::test_a_power_cut_at_each_crash_point_breaks_no_invariant",
+)
+
+
+@pytest.mark.parametrize(
+    "row", [row if row in ("COMMIT", "BATCH") else pytest.param(row, marks=SIMULATED) for row in ROWS]
+)
 def test_federation_recovers_from_each_crash_point(row: str, cluster: Cluster) -> None:
     for moment in Moment:
         cluster.strike(row, moment)

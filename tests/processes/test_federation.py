@@ -38,6 +38,10 @@ def test_three_nodes_share_a_write_restart_and_find_the_others_again(tmp_path: P
         assert homes[2].cli("memory", "get", "kept", "--swarm", "beta").json == 1
 
 
+@pytest.mark.covered_by(
+    "tests/unit/protocol/node/test_form.py::test_a_join_waits_while_the_creator_is_away_and_says_so",
+    "tests/processes/test_federation.py::test_three_nodes_share_a_write_restart_and_find_the_others_again",
+)
 def test_join_waits_for_an_offline_creator(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta = federation.form("alpha", "beta")
