@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import site
 import subprocess
 import sys
@@ -18,9 +19,26 @@ import pytest
 
 import zenmesh
 from tests.support.documents import ROOT
-from tests.support.processes import Home
+from tests.support.processes import Home, patiently
 
 pytestmark = pytest.mark.processes
+
+PARENT = """
+import zenmesh
+try:
+    zenmesh.connect().submit("shell", text="yes | head -c 3000000").result(60)
+except zenmesh.UsageError as error:
+    print(error)
+"""
+
+COUNTER = """
+import zenmesh
+memory, calls = zenmesh.connect().memory, 0
+while not memory.keys("job/stop"):
+    memory.incr("job/count", replicated=True)
+    calls += 1
+print(calls)
+"""
 
 
 def test_plain_tasks_load_no_code_for_coding_agents(alpha: Home, tmp_path: Path) -> None:
@@ -190,3 +208,23 @@ def test_waits_and_batches_outlive_a_restart(alpha: Home, tmp_path: Path) -> Non
         (tmp_path / "gate").touch()
         alpha.run(listen=[address]).wait_ready(60)
         assert [wait.result() for wait in waits] == [7, [1, 2]]
+
+
+def test_reading_oversized_subtask_output_reports_the_limit(node: zenmesh.Client) -> None:
+    """A parent task gets a clear error if its subtask's output exceeds the size limit of a call."""
+    task = node.submit("shell", text=shlex.join([sys.executable, "-c", PARENT]), subtask_depth=1)
+    assert "larger than 1 MiB" in task.result(90)
+
+
+def test_increments_count_once_across_crashes_and_clean_stops(alpha: Home, node: zenmesh.Client) -> None:
+    """A task that writes to shared memory survives restarts of its borrower, and each write counts once."""
+    address = alpha.addresses()[0].partition("/p2p/")[0]
+    task = node.submit("shell", text=shlex.join([sys.executable, "-c", COUNTER]), memory_prefix="job/")
+    for stop in (alpha.kill, alpha.stop, alpha.kill):
+        before = node.memory.incr("job/count", 0)
+        assert any(node.memory.get("job/count") > before + 1 for _ in patiently(60)), task.logs()
+        stop()
+        alpha.run(listen=[address]).wait_ready(60)
+    node.memory.put("job/stop", True)
+    assert int(task.result(60)) == node.memory.get("job/count")
+    assert len(task.info["attempts"]) == 1
