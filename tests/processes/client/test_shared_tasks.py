@@ -210,6 +210,13 @@ def test_waiting_clients_survive_a_failover(mesh):
     assert asyncio.run(main()) == ("ask", 3)
 
 
+@pytest.mark.covered_by(
+    "tests/processes/client/test_shared_tasks.py::test_the_nightly_recipe_runs_once_although_a_machine_is_down",
+    "tests/unit/lending/protocol/shared/test_calls.py::test_without_a_majority_a_call_fails_and_can_be_retried",
+    "tests/unit/lending/protocol/shared/test_fleet_failover.py"
+    "::test_a_leader_without_a_majority_sends_nothing_to_lenders_or_clients",
+    "tests/unit/client/test_shared_client.py::test_a_wait_outlasts_a_lost_majority_but_a_submission_reports_it",
+)
 def test_a_machine_without_a_majority_refuses_and_recovers(mesh):
     leader, other, _ = leader_and_others(mesh)
     with mesh.isolate(leader):

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 import zenmesh
-from tests.support.cases import in_soak
 from tests.support.documents import ROOT
 from zenmesh.testing import Federation
 
@@ -150,8 +149,40 @@ def lend_agents(node: zenmesh.Client, stack: ExitStack, *, hosted: bool) -> None
         stack.callback(node.stop_lending, name)
 
 
-@pytest.mark.parametrize("victim", ["leader", "lender", *in_soak("nobody")])
-@pytest.mark.parametrize("kind", ["lent", "hosted"])
+@pytest.mark.parametrize(
+    ("kind", "victim"),
+    [
+        ("lent", "leader"),
+        pytest.param(
+            "lent",
+            "lender",
+            marks=pytest.mark.covered_by(
+                "tests/processes/workers/test_chat_scenarios.py::test_six_scenarios",
+                "tests/processes/workers/test_questions.py"
+                "::test_a_subtask_and_its_caller_wait_without_slots_across_crashes",
+                "tests/unit/lending/protocol/borrower/test_sessions.py"
+                "::test_tasks_run_in_order_and_each_starts_from_the_last_successful_state",
+                "tests/unit/lending/protocol/borrower/test_sessions.py"
+                "::test_a_new_task_waits_for_the_cleanup_of_the_task_that_it_cancels",
+            ),
+        ),
+        pytest.param(
+            "hosted",
+            "leader",
+            marks=pytest.mark.covered_by(
+                "tests/processes/workers/test_chat_scenarios.py::test_six_scenarios",
+                "tests/unit/lending/protocol/hosted/test_hosted_once.py"
+                "::test_a_shared_task_runs_once_across_a_failover",
+                "tests/unit/lending/protocol/hosted/test_hosted_sessions.py"
+                "::test_turns_run_in_order_at_one_owner_and_callers_do_not_share_state",
+                "tests/unit/lending/protocol/hosted/test_hosted_messages.py"
+                "::test_messages_arrive_once_and_in_order_across_a_partition_and_restarts",
+            ),
+        ),
+        ("hosted", "lender"),
+        *(pytest.param(kind, "nobody", marks=pytest.mark.soak) for kind in ("lent", "hosted")),
+    ],
+)
 def test_six_scenarios(mesh: Federation, directory: Path, kind: str, victim: str) -> None:
     for file in directory.iterdir():
         file.unlink()

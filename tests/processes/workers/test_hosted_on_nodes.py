@@ -117,6 +117,15 @@ def test_a_refund_is_private_and_is_paid_once_although_both_nodes_are_killed(mes
     assert Bank.actions("1") == ["hold", "pay"]
 
 
+@pytest.mark.covered_by(
+    "tests/processes/workers/test_hosted_on_nodes.py"
+    "::test_a_refund_is_private_and_is_paid_once_although_both_nodes_are_killed",
+    "tests/processes/workers/test_questions.py::test_a_subtask_and_its_caller_wait_without_slots_across_crashes",
+    "tests/unit/lending/protocol/hosted/test_hosted_once.py"
+    "::test_waiting_pauses_the_deadline_and_suspends_a_parent_without_traffic",
+    "tests/unit/lending/protocol/hosted/test_hosted_privacy.py"
+    "::test_the_caller_gets_progress_stream_and_cost_but_no_step_log_or_question",
+)
 def test_a_calling_agent_is_suspended_while_the_owner_decides(mesh: Federation) -> None:
     task = mesh["shop"].submit("support", {"order": "2", "usd": 20}, user="u2", subtask_depth=1)
     request = answer(mesh, "shop", "Which account?", "card")
@@ -166,6 +175,16 @@ def test_the_caller_reads_only_the_errors_that_the_function_wrote_for_it(mesh: F
         mesh["search"].submit("refund", {"order": "4"}).result(PATIENCE_S)
 
 
+@pytest.mark.covered_by(
+    "tests/processes/workers/test_hosted_on_nodes.py"
+    "::test_a_refund_is_private_and_is_paid_once_although_both_nodes_are_killed",
+    "tests/unit/lending/protocol/hosted/test_hosted_privacy.py"
+    "::test_calls_reach_only_the_owners_agents_unless_they_name_a_swarm",
+    "tests/unit/lending/protocol/hosted/test_hosted_privacy.py"
+    "::test_calls_stay_with_the_owner_if_its_own_task_uses_the_hosted_agent",
+    "tests/processes/workers/test_hosted_on_nodes.py"
+    "::test_the_caller_reads_only_the_errors_that_the_function_wrote_for_it",
+)
 def test_the_shops_agent_is_not_used_even_if_billing_has_none(mesh: Federation) -> None:
     shop, billing, _ = mesh.nodes
     billing.stop_lending("fraud")
