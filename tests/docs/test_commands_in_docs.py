@@ -19,11 +19,53 @@ from frontends.cli.main import build
 from tests.support.documents import Command, Document, documents
 from tests.support.typist import Typist
 
+# Pages whose commands other tests also run. If you add a command to one of them, check that this is still true.
+COVERED = {
+    # docs/internals/chaos.md runs the same scenario.
+    "README.md": pytest.mark.covered_by(
+        "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
+    ),
+    # docs/coding/best-of.md applies a checked result.
+    "docs/coding/checks.md": pytest.mark.covered_by(
+        "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
+        "tests/processes/client/test_task_commands.py::test_two_turns_change_a_repository",
+        "tests/processes/test_project_needs.py::test_a_lender_sees_the_request_and_allows_it_once",
+    ),
+    "docs/coding/files.md": pytest.mark.covered_by(
+        "tests/processes/test_task_files.py::test_dry_run_unchanged_turn_conflict_markers_and_undo_work",
+        "tests/processes/client/test_task_commands.py::test_two_turns_change_a_repository",
+        "tests/processes/test_review_commands.py::test_a_change_is_sent_back_and_then_accepted",
+    ),
+    "docs/coding/plans.md": pytest.mark.covered_by(
+        "tests/processes/test_task_branches.py"
+        "::test_parallel_steps_merge_into_one_branch_and_an_agent_resolves_conflicts",
+    ),
+    "docs/coding/reviews.md": pytest.mark.covered_by(
+        "tests/processes/test_review_commands.py::test_a_change_is_sent_back_and_then_accepted",
+        "tests/processes/test_review_commands.py::test_suggested_commands_lead_from_review_to_merge",
+        "tests/processes/test_review_commands.py::test_a_change_outlives_a_lost_repository_and_a_killed_node",
+        "tests/processes/test_replaced_files.py"
+        "::test_node_finishes_its_turn_refuses_new_tasks_and_asks_for_a_restart",
+    ),
+    # docs/coding/team.md joins with a --no-vote ticket.
+    "docs/operating/members.md": pytest.mark.covered_by(
+        "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
+        "tests/processes/test_up.py::test_up_creates_joins_and_restarts",
+        "tests/processes/test_up.py::test_up_with_a_ticket_offers_the_switch_to_a_swarm_that_is_alone",
+    ),
+    "docs/operating/recovery.md": pytest.mark.covered_by(
+        "tests/processes/test_lost_homes.py::test_only_member_recovers_from_an_archive",
+        "tests/unit/cli/test_cli_homes.py::test_home_round_trips_through_an_archive",
+        "tests/unit/cli/test_cli_homes.py::test_create_founds_a_federation_of_one",
+    ),
+}
 FOLLOWED = [
     pytest.param(
         document,
         id=document.name,
-        marks=[pytest.mark.processes] + [pytest.mark.netns] * any(command.is_node for command in document.commands()),
+        marks=[pytest.mark.processes]
+        + [pytest.mark.netns] * any(command.is_node for command in document.commands())
+        + ([COVERED[document.name]] if document.name in COVERED else []),
     )
     for document in documents()
     if document.commands()
@@ -62,7 +104,7 @@ def test_no_example_lends_an_agent_that_reaches_the_readers_files(document: Docu
 
 
 def test_the_documents_have_commands() -> None:
-    assert {"README.md", "docs/operating/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
+    assert {"README.md", "docs/operating/recovery.md", *COVERED} <= {parameter.id for parameter in FOLLOWED}
 
 
 @pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)

@@ -109,9 +109,9 @@ def test_second_turn_includes_the_changes_of_the_first(homes, tmp_path):
 def test_dry_run_unchanged_turn_conflict_markers_and_undo_work(homes, tmp_path):
     top = repository(tmp_path / "repo", {"a.txt": LINES, ".gitignore": "*.md\n", "notes.md": "mine"})
 
-    def run(*arguments, code=0):
+    def run(*arguments, code=0, cwd=top):
         command = [*ZENMESH, "task", *arguments, "--home", homes["bob"].directory]
-        done = subprocess.run(command, cwd=top, capture_output=True, text=True, check=False)
+        done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
         assert done.returncode == code, done.stderr
         return done
 
@@ -134,6 +134,9 @@ def test_dry_run_unchanged_turn_conflict_markers_and_undo_work(homes, tmp_path):
     assert (top / "a.txt").read_text() == LINES + "mine\n"
     write(top, {"a.txt": LINES})
     task.apply()
+    assert "modified  a.txt" in run("apply", "--undo", "--repo", top.name, cwd=tmp_path).stdout
+    assert (top / "a.txt").read_text() == LINES
+    run("apply", task.id, cwd=tmp_path)
     write(top, {"a.txt": LINES + "mine\n"})
     assert "Run `zenmesh task apply --undo` with --conflicts" in run("apply", "--undo", code=1).stderr
 
