@@ -22,8 +22,18 @@ def fleet(seed):
     return replace(named("shared", seed=seed), autopilot=False, rollout=(), liar=None)
 
 
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_automatic_rules.py::test_voters_adopt_rules_8_with_few_proposals_despite_faults",
+    "tests/unit/protocol/governance/test_rules_upgrade.py"
+    "::test_the_voters_adopt_rules_8_with_one_proposal_and_ask_no_operator",
+    "tests/unit/protocol/failover/test_eligibility.py"
+    "::test_the_voters_adopt_rules_9_once_they_have_seen_every_node_upgraded",
+    "tests/simulation/test_fuzz_sample.py::test_a_sample_of_seeds_breaks_no_invariant",
+)
+
+
 @pytest.mark.parametrize("seed", range(1, 100 if SOAK else 2))
-@pytest.mark.parametrize("draw", [governed, fleet])
+@pytest.mark.parametrize("draw", [pytest.param(governed, marks=COVERED), fleet])
 def test_voters_adopt_rules_8_with_few_proposals_despite_faults(monkeypatch, draw, seed):
     proposers, contexts, open_, begin = [], [], Voting.open, RulesUpgrade.begin
 

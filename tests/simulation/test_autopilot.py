@@ -77,7 +77,20 @@ def test_a_standby_machine_replaces_a_lost_voter_which_returns_without_a_vote() 
     assert fleet.voters("s3") == ["s1", "s2", "s4"]
 
 
-@pytest.mark.parametrize(("voters", "is_automatic"), [(3, True), (4, False), (5, True)])
+@pytest.mark.parametrize(
+    ("voters", "is_automatic"),
+    [
+        (3, True),
+        (4, False),
+        pytest.param(
+            5,
+            True,
+            marks=pytest.mark.covered_by(
+                "tests/simulation/test_autopilot.py::test_a_voter_that_may_have_lost_votes_resumes_in_a_new_epoch",
+            ),
+        ),
+    ],
+)
 def test_a_voter_that_may_have_lost_votes_resumes_in_a_new_epoch(voters: int, is_automatic: bool) -> None:
     fleet = fleet_of(voters, expect=voters, founders=voters)
     before = fleet.chain("s1").state

@@ -21,6 +21,13 @@ from wire.time import SECOND
 
 NEEDED = {3: 2, 4: 3, 5: 4}  # the table in docs/operating/members.md
 AWAY_S = 80  # longer than older nodes wait before they suspend a member
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_closed_laptops.py::test_all_members_can_go_offline_and_return_in_any_order",
+    "tests/simulation/test_closed_laptops.py::test_last_laptop_to_go_offline_is_not_needed_for_a_quorum",
+    "tests/unit/protocol/failover/test_health.py::test_node_capabilities_depend_on_the_reachable_weight",
+    "tests/unit/protocol/failover/test_detector.py"
+    "::test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_keeps_its_vote",
+)
 
 
 def evening(size: int, apart_s: int) -> Scenario:
@@ -32,7 +39,7 @@ def evening(size: int, apart_s: int) -> Scenario:
     return Scenario(seed=1, swarms=size, govern=True, actions=actions, faults_s=back_ms // 1_000 + 20, core=core)
 
 
-@pytest.mark.parametrize(("size", "apart_s"), [(3, AWAY_S), (4, 15)])
+@pytest.mark.parametrize(("size", "apart_s"), [pytest.param(3, AWAY_S, marks=COVERED), (4, 15)])
 def test_last_laptop_to_go_offline_is_not_needed_for_a_quorum(size: int, apart_s: int) -> None:
     assert run(evening(size, apart_s)).violation is None
 
@@ -71,7 +78,9 @@ def switch(sim: SimFederation, name: str) -> None:
 def orders() -> list:
     """Every order of going, with a return in the same order: the last to go stays away for the longest."""
     return [
-        pytest.param(order, id="-".join(order), marks=[pytest.mark.soak] * (order != NAMES[:size]))
+        pytest.param(
+            order, id="-".join(order), marks=[pytest.mark.soak] * (order != NAMES[:size]) + [COVERED] * (size > 3)
+        )
         for size in NEEDED
         for order in permutations(NAMES[:size])
     ]

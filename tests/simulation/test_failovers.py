@@ -15,6 +15,24 @@ FAILED_WITHIN_S = 9
 ACTIVE_WITHIN_S = 20
 KILLED_MS = 10_000
 
+COVERED_SIZE = pytest.mark.covered_by(
+    "tests/simulation/test_failovers.py::test_a_killed_queen_is_failed_everywhere_and_replaced_in_time",
+    "tests/unit/protocol/failover/test_backup.py::test_a_killed_queen_is_replaced",
+)
+COVERED_FENCING = pytest.mark.covered_by(
+    "tests/simulation/test_failovers.py::test_no_two_terms_acknowledge_writes_at_the_same_time",
+    "tests/unit/protocol/failover/test_backup.py"
+    "::test_queen_with_a_backup_refuses_writes_once_it_may_have_been_replaced",
+    "tests/unit/protocol/failover/test_backup.py::test_a_backup_that_is_restarted_after_it_took_over_is_queen",
+    "tests/unit/protocol/failover/test_backup.py"
+    "::test_a_backup_withdraws_its_failover_request_once_the_queen_answers",
+)
+COVERED_SUCCESSION = pytest.mark.covered_by(
+    "tests/simulation/test_failovers.py::test_only_one_of_two_backups_is_queen_at_a_time",
+    "tests/unit/protocol/failover/test_backup.py"
+    "::test_the_first_backup_takes_over_and_the_second_if_the_first_is_gone",
+)
+
 
 def story(*actions: AnyAction, swarms: int = 4, backed: str = "s2", **fields: object) -> Scenario:
     """A short scenario of a governed federation in which one queen has a backup. All faults heal at the end."""
@@ -41,7 +59,7 @@ def told(report: Report, what: str, who: str | None = None) -> list[tuple[float,
     ]
 
 
-@pytest.mark.parametrize("swarms", [3, 7, *in_soak(4)])
+@pytest.mark.parametrize("swarms", [3, pytest.param(7, marks=COVERED_SIZE), *in_soak(4)])
 def test_a_killed_queen_is_failed_everywhere_and_replaced_in_time(swarms: int) -> None:
     writes = [Write(at_ms=1_000 * number, host="s2", key=f"k{number}") for number in range(1, 9)]
     report = run(story(*writes, Crash(at_ms=KILLED_MS, host="s2"), swarms=swarms), keep=True)
@@ -61,11 +79,15 @@ def test_a_killed_queen_is_failed_everywhere_and_replaced_in_time(swarms: int) -
     "actions",
     [
         pytest.param(
-            [Cut(at_ms=8_000, sources=("s2",), targets=("s1", "s3", "s4", "s2b"), for_ms=25_000)], id="cut off"
+            [Cut(at_ms=8_000, sources=("s2",), targets=("s1", "s3", "s4", "s2b"), for_ms=25_000)],
+            id="cut off",
+            marks=COVERED_FENCING,
         ),
         pytest.param([Cut(at_ms=8_000, sources=("s2",), targets=("s1", "s3", "s4"), for_ms=25_000)], id="but for it"),
         pytest.param([Pause(at_ms=8_000, host="s2", for_ms=20_000)], id="paused"),
-        pytest.param([Crash(at_ms=8_000, host="s2"), Start(at_ms=12_000, host="s2")], id="back at once"),
+        pytest.param(
+            [Crash(at_ms=8_000, host="s2"), Start(at_ms=12_000, host="s2")], id="back at once", marks=COVERED_FENCING
+        ),
         pytest.param(
             [
                 Crash(at_ms=8_000, host="s2"),
@@ -78,6 +100,7 @@ def test_a_killed_queen_is_failed_everywhere_and_replaced_in_time(swarms: int) -
         pytest.param(
             [Crash(at_ms=8_000, host="s2"), Crash(at_ms=14_000, host="s2b"), Start(at_ms=16_000, host="s2b")],
             id="twice",
+            marks=COVERED_FENCING,
         ),
     ],
 )
@@ -93,15 +116,21 @@ def test_no_two_terms_acknowledge_writes_at_the_same_time(actions: list[AnyActio
 @pytest.mark.parametrize(
     ("actions", "queens"),
     [
-        pytest.param([], ["s2b"], id="the first is there"),
+        pytest.param([], ["s2b"], id="the first is there", marks=COVERED_SUCCESSION),
         pytest.param(
             [Crash(at_ms=9_000, host="s2b"), Start(at_ms=30_000, host="s2b")], ["s2c"], id="the first is gone"
         ),
-        pytest.param([Cut(at_ms=9_000, sources=("s2b",), targets=("s1",), for_ms=20_000)], None, id="half gone"),
+        pytest.param(
+            [Cut(at_ms=9_000, sources=("s2b",), targets=("s1",), for_ms=20_000)],
+            None,
+            id="half gone",
+            marks=COVERED_SUCCESSION,
+        ),
         pytest.param(
             [Crash(at_ms=22_000, host="s2b"), Start(at_ms=39_000, host="s2b")],
             ["s2b", "s2c"],
             id="one after the other",
+            marks=COVERED_SUCCESSION,
         ),
         pytest.param(
             [
@@ -128,6 +157,12 @@ def test_only_one_of_two_backups_is_queen_at_a_time(actions: list[AnyAction], qu
     assert taken == queens or (queens is None and len(taken) == 1)
 
 
+@pytest.mark.covered_by(
+    "tests/simulation/test_every_canary.py::test_an_injected_bug_is_detected_in_its_stored_scenario",
+    "tests/unit/chaos/checkers/test_checker_fenced.py"
+    "::test_a_write_acknowledged_in_an_old_term_after_a_newer_one_is_reported",
+    "tests/unit/chaos/checkers/test_checker_fenced.py::test_a_batch_after_the_end_of_its_term_is_reported",
+)
 def test_the_checker_reports_writes_accepted_from_an_old_term() -> None:
     violation = run(scenario_of("old-term-after-failover")).violation
     assert violation is not None

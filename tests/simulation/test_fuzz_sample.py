@@ -8,8 +8,13 @@ import pytest
 
 from chaos.fuzzing.campaign import Plan, campaign, judge
 
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_fuzz_sample.py::test_a_sample_of_seeds_breaks_no_invariant",
+    "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+)
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
-SAMPLE = [(5, 101, None), (4, 4, True), (10, 1, True), (3, 2, False)]
+SAMPLE = [(4, 4, True), (3, 2, False)]
+SAMPLE += [pytest.param(5, 101, None, marks=COVERED), pytest.param(10, 1, True, marks=COVERED)]
 SAMPLE += [(7, 10571175, True)]  # a lying owner reports a review for a task that finished without a change
 WEEKLY_SEEDS = 100  # per case; all cases together take about two hours of CPU time
 

@@ -80,9 +80,22 @@ def heights(world: World) -> set[int]:
 
 
 AGAIN = (Crash(at_ms=13_000, host="s2"), Start(at_ms=14_000, host="s2"))
+# The case with a further restart makes the same assertions.
+NO_RESTART = pytest.param(
+    (),
+    marks=pytest.mark.covered_by(
+        "tests/simulation/test_governed_scenarios.py"
+        "::test_a_queen_that_forgot_its_votes_abstains_until_the_next_epoch",
+        "tests/simulation/test_governed_scenarios.py"
+        "::test_a_queen_that_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch",
+        "tests/simulation/test_governed_scenarios.py::test_a_clean_shutdown_does_not_prove_that_no_vote_was_lost",
+        "tests/unit/protocol/governance/test_vote_recovery.py"
+        "::test_an_unknown_own_vote_makes_a_queen_abstain_and_is_reported_once",
+    ),
+)
 
 
-@pytest.mark.parametrize("restarts", [(), AGAIN], ids=["once", "and starts again"])
+@pytest.mark.parametrize("restarts", [NO_RESTART, AGAIN], ids=["once", "and starts again"])
 def test_a_queen_that_forgot_its_votes_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -125,7 +138,7 @@ def taken_back(*actions: AnyAction) -> Scenario:
     )
 
 
-@pytest.mark.parametrize("restarts", [(), (Crash(at_ms=15_000, host="s2"), Start(at_ms=15_500, host="s2"))])
+@pytest.mark.parametrize("restarts", [NO_RESTART, (Crash(at_ms=15_000, host="s2"), Start(at_ms=15_500, host="s2"))])
 def test_a_queen_that_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,7 +166,7 @@ class Rotted(Rules):
         return replace(found, records=others, doubt=Doubt.DAMAGE)
 
 
-@pytest.mark.parametrize("restarts", [(), AGAIN], ids=["once", "and starts again"])
+@pytest.mark.parametrize("restarts", [NO_RESTART, AGAIN], ids=["once", "and starts again"])
 def test_a_clean_shutdown_does_not_prove_that_no_vote_was_lost(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,8 +202,13 @@ class Rotten(CutShort):
     torn = False
 
 
+COVERED_SIZE = pytest.mark.covered_by(
+    "tests/simulation/test_governed_scenarios.py::test_all_nodes_recover_from_a_power_cut_during_writes",
+)
+
+
 @pytest.mark.parametrize(("rules", "decided"), [(CutShort, 1), (Rotten, 0)])
-@pytest.mark.parametrize("swarms", [3, 4])
+@pytest.mark.parametrize("swarms", [3, pytest.param(4, marks=COVERED_SIZE)])
 def test_all_nodes_recover_from_a_power_cut_during_writes(
     swarms: int, rules: type[Rules], decided: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -258,15 +276,31 @@ def test_a_leader_is_expelled_at_its_own_height() -> None:
     held(run(scenario))
 
 
-@pytest.mark.parametrize("handover", [False, True])
+COVERED_DECISIONS = pytest.mark.covered_by(
+    "tests/simulation/test_governed_scenarios.py::test_all_nodes_continue_after_the_governance_transfer",
+)
+
+
+@pytest.mark.parametrize("handover", [pytest.param(False, marks=COVERED_DECISIONS), True])
 def test_all_nodes_continue_after_the_governance_transfer(handover: bool) -> None:
     with_all = story(*(propose(4_000 + 500 * n, f"s{1 + n % 4}", n) for n in range(8)), handover=handover)
     held(run(with_all))
 
 
+COVERED_EXPIRY = pytest.mark.covered_by(
+    "tests/simulation/test_governed_scenarios.py::test_certificates_end_while_queens_decide",
+    "tests/unit/protocol/governance/test_certificates_end.py"
+    "::test_an_expiry_is_recorded_once_and_the_root_key_restores_the_vote",
+)
+
+
 @pytest.mark.parametrize(
     ("ends", "expired"),
-    [({"s4": 3}, 1), ({"s1": 2, "s2": 3, "s3": 3, "s4": 4}, 1), ({"s1": 4, "s2": 5, "s3": 5, "s5": 6, "s7": 7}, 2)],
+    [
+        pytest.param({"s4": 3}, 1, marks=COVERED_EXPIRY),
+        ({"s1": 2, "s2": 3, "s3": 3, "s4": 4}, 1),
+        pytest.param({"s1": 4, "s2": 5, "s3": 5, "s5": 6, "s7": 7}, 2, marks=COVERED_EXPIRY),
+    ],
     ids=["one of four", "all of four", "five of seven"],
 )
 def test_certificates_end_while_queens_decide(
@@ -285,6 +319,11 @@ def test_certificates_end_while_queens_decide(
     assert min(len(chain.standing.outcomes) for chain in chains) >= 6, "all but what the expired proposed too late"
 
 
+@pytest.mark.covered_by(
+    "tests/unit/protocol/discovery/test_state_sync.py::test_a_long_absent_node_uses_state_sync_and_votes_again",
+    "tests/unit/protocol/discovery/test_state_sync.py"
+    "::test_a_synced_node_keeps_its_state_after_a_restart_and_serves_state_sync",
+)
 @pytest.mark.parametrize("every", [4, *in_soak(10)])
 def test_a_host_that_was_away_syncs_to_the_decided_state(every: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One host is down most of the time, and another loses its disk. The checkers verify that both reach the replayed
@@ -303,7 +342,14 @@ def test_a_host_that_was_away_syncs_to_the_decided_state(every: int, monkeypatch
     assert heights(world) == {chain.height}
 
 
-@pytest.mark.parametrize("gone", [(), ("s2",)], ids=["all live", "one of two carriers goes away"])
+COVERED_RELAYING = pytest.mark.covered_by(
+    "tests/simulation/test_governed_scenarios.py::test_unreachable_members_decide_through_relaying_members",
+)
+
+
+@pytest.mark.parametrize(
+    "gone", [pytest.param((), marks=COVERED_RELAYING), ("s2",)], ids=["all live", "one of two carriers goes away"]
+)
 def test_unreachable_members_decide_through_relaying_members(
     gone: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,8 +10,14 @@ from chaos.scenarios.named import named
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_message_delivery.py::test_messages_stay_in_order_when_a_backup_takes_over",
+    "tests/unit/protocol/replication/test_published_messages.py::test_messages_survive_a_partition_and_restarts",
+    "tests/unit/protocol/replication/test_published_messages.py::test_a_new_term_is_delivered_after_the_previous_one",
+)
 
-@pytest.mark.parametrize("gossip", [False, True])
+
+@pytest.mark.parametrize("gossip", [pytest.param(False, marks=COVERED), True])
 def test_messages_stay_in_order_when_a_backup_takes_over(gossip: bool) -> None:
     hosts = ("s1", "s2", "s3", "s1b")
     actions = (

@@ -39,12 +39,38 @@ SIZES: dict[str, dict[int, int]] = {
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7), ("damage", 5)}  # `make soak` runs these larger federations
+COVERED = {
+    ("happy-path", 3): pytest.mark.covered_by(
+        "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+        "tests/unit/cli/test_cli_chaos.py::test_text_output_shows_progress_and_result",
+    ),
+    ("high-load", 1): pytest.mark.covered_by(
+        "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+    ),
+    ("founding", 3): pytest.mark.covered_by(
+        "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+        "tests/simulation/test_fleet.py::test_fleet_founds_one_federation_despite_crashes_partitions_and_wiped_disks",
+    ),
+    ("shared", 4): pytest.mark.covered_by(
+        "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+        "tests/simulation/test_shared_log.py::test_a_rollout_continues_after_torn_writes_make_a_voter_abstain",
+    ),
+    ("random", 2): pytest.mark.covered_by(
+        "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
+        "tests/simulation/test_fuzz_sample.py::test_a_sample_of_seeds_breaks_no_invariant",
+    ),
+}
 
 
 @pytest.mark.parametrize(
     ("name", "swarms", "seconds"),
     [
-        pytest.param(name, swarms, seconds, marks=[pytest.mark.soak] * ((name, swarms) in REPEATS))
+        pytest.param(
+            name,
+            swarms,
+            seconds,
+            marks=pytest.mark.soak if (name, swarms) in REPEATS else COVERED.get((name, swarms), ()),
+        )
         for name, sizes in SIZES.items()
         for swarms, seconds in sizes.items()
     ],

@@ -14,13 +14,31 @@ from chaos.simulator.runner import run
 
 FILES = sorted((Path(__file__).parent / "regressions").glob("*.json"))
 assert FILES
+# These bugs also have a regression test of their own.
+COVERED = {
+    "a-backup-has-no-votes-to-forget": pytest.mark.covered_by(
+        "tests/unit/protocol/failover/test_backup.py::test_backup_killed_during_sync_does_not_suspect_lost_votes",
+    ),
+    "a-clean-end-vouches-for-no-vote": pytest.mark.covered_by(
+        "tests/simulation/test_governed_scenarios.py::test_a_clean_shutdown_does_not_prove_that_no_vote_was_lost",
+    ),
+    "a-word-is-no-proof": pytest.mark.covered_by(
+        "tests/unit/protocol/core/test_claims.py::test_a_false_claim_keeps_a_node_read_only_until_it_is_checked",
+        "tests/unit/protocol/core/test_claims.py::test_a_node_that_may_sign_ignores_claims_without_proof",
+    ),
+    "accused-of-what-was-refuted": pytest.mark.covered_by(
+        "tests/unit/protocol/failover/test_detector.py::test_accusations_add_up_even_if_a_member_missed_a_refutation",
+    ),
+}
 
 
 def scenario_of(file: Path) -> Scenario:
     return load(file.read_bytes())
 
 
-@pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
+@pytest.mark.parametrize(
+    "file", [pytest.param(file, id=file.stem, marks=COVERED.get(file.stem, ())) for file in FILES]
+)
 def test_a_stored_scenario_fails_only_if_it_has_an_injected_bug(file: Path) -> None:
     scenario = scenario_of(file)
     report = run(scenario)

@@ -33,6 +33,13 @@ def with_requests(seed: int) -> Scenario:
     return replace(scenario, owners=owners, actions=tuple(sorted(actions, key=lambda action: action.at_ms)))
 
 
+@pytest.mark.covered_by(
+    "tests/unit/lending/protocol/coding/test_change_requests.py"
+    "::test_owner_revises_and_accepts_while_the_requester_is_offline_and_it_pays_once",
+    "tests/unit/lending/protocol/coding/test_change_requests.py::test_cancellation_that_crosses_a_decision",
+    "tests/unit/lending/protocol/coding/test_change_requests.py::test_revision_survives_a_crash",
+    "tests/simulation/test_request_scenarios.py::test_requests_turns_and_questions_survive_a_takeover",
+)
 @pytest.mark.parametrize("seed", [27, *in_soak(1, 2, *range(28, 51))])
 def test_requests_break_no_invariant(seed: int) -> None:
     assert run(with_requests(seed)).violation is None

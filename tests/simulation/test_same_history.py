@@ -16,6 +16,11 @@ from chaos.scenarios.scenario import Scenario, dump
 from chaos.simulator.runner import run
 from tests.support.processes import zenmesh
 
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_same_history.py::test_saving_checkers_and_tracing_do_not_change_the_digest",
+    "tests/simulation/test_same_history.py::test_a_run_has_the_same_digest_in_another_process",
+)
+
 
 def digest_elsewhere(*arguments: str) -> str:
     """Return the digest from a new interpreter, whose hash seed differs from this one's."""
@@ -38,7 +43,9 @@ def test_a_run_has_the_same_digest_in_another_process(name: str, seed: int) -> N
     "scenario",
     [
         pytest.param(named("recovery", seed=5, swarms=3, faults_s=6), id="all nodes restart"),
-        pytest.param(named("random", seed=9, swarms=3, faults_s=20, govern=False), id="a creator governs"),
+        pytest.param(
+            named("random", seed=9, swarms=3, faults_s=20, govern=False), id="a creator governs", marks=COVERED
+        ),
         pytest.param(named("random", seed=155, swarms=4, faults_s=15, govern=True), id="who is late is let in"),
     ],
 )

@@ -156,7 +156,15 @@ def test_no_leader_is_named_until_a_worker_wants_one() -> None:
     assert fleet.log("s2").last == 0
 
 
-@pytest.mark.parametrize("leaves", [Left.KILL, Left.POWER_CUT])
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_shared_log.py"
+    "::test_a_successor_serves_within_ten_seconds_and_has_the_entries_that_it_missed",
+    "tests/unit/lending/protocol/shared/test_fleet_failover.py"
+    "::test_a_running_task_continues_on_its_lender_through_a_failover",
+)
+
+
+@pytest.mark.parametrize("leaves", [pytest.param(Left.KILL, marks=COVERED), Left.POWER_CUT])
 def test_a_successor_serves_within_ten_seconds_and_has_the_entries_that_it_missed(leaves: Left) -> None:
     fleet = LogFleet(3, expect=3)
     written = []

@@ -79,12 +79,18 @@ class Strike(Rules):
 
 
 REPEATS = {("s1", crash), ("s2", loss), ("s2", partition)}  # CI has these faults on the other side
+COVERED = pytest.mark.covered_by(
+    "tests/simulation/test_steps_of_moves.py::test_a_fault_at_any_step_of_a_move_breaks_no_invariant",
+    "tests/unit/lending/protocol/test_moves.py::test_task_ends_exactly_once_whichever_move_step_fails",
+)
 
 
 @pytest.mark.parametrize(
     ("host", "fault"),
     [
-        pytest.param(host, fault, marks=[pytest.mark.soak] * ((host, fault) in REPEATS))
+        pytest.param(
+            host, fault, marks=[pytest.mark.soak] * ((host, fault) in REPEATS) + [COVERED] * (fault is partition)
+        )
         for host in ("s1", "s2")
         for fault in (crash, loss, partition, lies)
     ],
