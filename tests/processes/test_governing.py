@@ -39,6 +39,12 @@ def wait_for(home: Home, proposal: str, status: str) -> None:
     home.wait_until(lambda _: home.decisions().get(proposal) == status, f"{proposal} to be {status}")
 
 
+@pytest.mark.covered_by(
+    "tests/unit/cli/test_cli_verify.py::test_decision_verifies_against_the_genesis",
+    "tests/unit/cli/test_cli_verify.py::test_changing_any_byte_fails_verification",
+    "tests/unit/cli/test_cli_governing.py::test_a_decision_is_printed_or_written_once",
+    "tests/processes/test_malicious_queen.py::test_decisions_continue_and_provable_faults_are_convicted",
+)
 def test_decision_of_four_queens_is_verifiable_by_anyone(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
@@ -108,6 +114,12 @@ def test_two_of_three_keep_deciding_and_a_minority_refuses(tmp_path: Path) -> No
         agree([alpha, gamma])
 
 
+@pytest.mark.covered_by(
+    "tests/unit/protocol/governance/test_deciding.py::test_operators_vote_where_no_policy_does",
+    "tests/unit/protocol/governance/test_deciding.py::test_unsent_ballot_is_ordered_after_the_next_start",
+    "tests/unit/cli/test_cli_governing.py::test_proposal_without_votes_expires",
+    "tests/processes/test_old_homes.py::test_governance_is_transferred_and_the_queens_decide",
+)
 def test_operators_vote_when_the_policy_requires_it(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], rules={"set_priority": "ask"})
@@ -176,6 +188,12 @@ def test_missing_voting_hook_prevents_startup(tmp_path: Path) -> None:
     assert "voting.hook = '/no/such/judge': program not found" in ran.json["error"]["message"]
 
 
+@pytest.mark.covered_by(
+    "tests/unit/cli/test_cli_governing.py::test_members_can_be_listed_expelled_and_reinstated",
+    "tests/unit/protocol/governance/test_deciding.py::test_the_quorum_rule_stays_when_a_member_leaves",
+    "tests/processes/test_laptops.py::test_swarm_keeps_its_data_after_leaving",
+    "tests/processes/test_one_line.py::test_machine_waits_for_its_seed_and_a_wiped_one_rejoins",
+)
 def test_member_is_expelled_reinstated_and_leaves(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")

@@ -135,7 +135,44 @@ def test_every_attack_has_a_test_case() -> None:
     assert list(CASES) == list(ATTACKS)
 
 
-@pytest.mark.parametrize("attack", CASES)
+MARKS = {
+    "truncated": pytest.mark.covered_by(
+        "tests/runtime/attacks/test_pace.py::test_truncated_frame_is_counted",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "wrong-federation": pytest.mark.covered_by(
+        "tests/unit/crdt/test_replica.py::test_a_forged_batch_is_refused_and_nothing_changes",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "forged-gossip": pytest.mark.covered_by(
+        "tests/runtime/attacks/test_gossip_manners.py::test_forged_gossip_is_an_offence_of_the_forwarder",
+        "tests/unit/protocol/node/test_manners.py::test_forged_gossip_is_charged_to_the_peer_that_forwarded_it",
+        "tests/unit/protocol/node/test_manners.py::test_gossip_from_a_banned_member_is_dropped_unread",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "replay": pytest.mark.covered_by(
+        "tests/unit/protocol/node/test_manners.py::test_sending_a_batch_twice_is_a_replay",
+        "tests/unit/protocol/node/test_manners.py::test_sending_another_members_batch_is_a_replay",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "fork": pytest.mark.covered_by(
+        "tests/unit/protocol/node/test_manners.py::test_fork_bans_its_author_and_not_the_forwarder",
+        "tests/unit/protocol/node/test_manners.py::test_gossip_from_a_banned_member_is_dropped_unread",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "early": pytest.mark.covered_by(
+        "tests/unit/protocol/node/test_manners.py::"
+        "test_a_batch_from_the_future_is_applied_and_is_one_offence_per_link",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+    "slow-loris": pytest.mark.covered_by(
+        "tests/runtime/attacks/test_frames.py::test_slowly_sent_frame_times_out",
+        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
+    ),
+}
+
+
+@pytest.mark.parametrize("attack", [pytest.param(attack, marks=MARKS.get(attack, ())) for attack in CASES])
 def test_honest_writes_continue_under_attack(nodes: HonestNodes, attack: str) -> None:
     case = CASES[attack]
     before = nodes.victim.metrics()

@@ -5,9 +5,8 @@ from __future__ import annotations
 
 import functools
 import os
-import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -15,7 +14,7 @@ import pytest
 
 from chaos.live.netns import Lan, command
 from tests.support.forking import forked
-from tests.support.processes import Federation, Home, agree
+from tests.support.processes import Federation, Home, Launch, agree
 
 pytestmark = [pytest.mark.netns, pytest.mark.processes]
 
@@ -42,11 +41,6 @@ def federation_on(lan: Lan, tmp_path: Path, version: int) -> Iterator[list[Home]
         yield homes
 
 
-def launch(lan: Lan, number: int) -> functools.partial[subprocess.Popen[bytes]]:
-    """Return a launcher that runs the real command in a namespace. A fork would not see its bridges in /sys."""
-    return functools.partial(lan.exec, number)
-
-
 def start(home: Home, version: int) -> None:
     home.run(listen=[ANY[version]], mdns=True)
 
@@ -66,7 +60,18 @@ def without_book(home: Home) -> None:
 
 @pytest.mark.parametrize(
     ("version", "offers"),
-    [(4, {"ipv6": False}), (6, {"ipv4": False}), (6, {"dhcp": False})],
+    [
+        pytest.param(
+            4,
+            {"ipv6": False},
+            marks=pytest.mark.covered_by(
+                "tests/processes/test_lan.py::test_members_discover_each_other_by_mdns",
+                "tests/processes/test_lan.py::test_nodes_whose_addresses_all_changed_find_each_other_again",
+            ),
+        ),
+        (6, {"ipv4": False}),
+        (6, {"dhcp": False}),
+    ],
     ids=["IPv4", "IPv6", "link-local IPv6"],
 )
 def test_members_discover_each_other_by_mdns(tmp_path: Path, version: int, offers: dict[str, bool]) -> None:
@@ -80,7 +85,19 @@ def test_members_discover_each_other_by_mdns(tmp_path: Path, version: int, offer
             home.wait_until(full, "everyone linked to everyone, by mDNS alone")
 
 
-@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize(
+    "version",
+    [
+        4,
+        pytest.param(
+            6,
+            marks=pytest.mark.covered_by(
+                "tests/processes/test_lan.py::test_both_sides_converge_after_a_partition_heals",
+                "tests/processes/test_lan.py::test_members_discover_each_other_by_mdns",
+            ),
+        ),
+    ],
+)
 def test_both_sides_converge_after_a_partition_heals(tmp_path: Path, version: int) -> None:
     with Lan(3, ipv4=version == 4, ipv6=version == 6) as lan, federation_on(lan, tmp_path, version) as homes:
         lan.partition([0], [1, 2])
@@ -122,9 +139,9 @@ def add_interface(lan: Lan, number: int, name: str, address: str) -> None:
     command("ip", "-n", lan.names[number], "link", "set", name, "up")
 
 
-def work_together(federation: Federation, lan: Lan, mdns: bool) -> None:
+def work_together(federation: Federation, launchers: Sequence[Launch], mdns: bool) -> None:
     """Start two nodes, join the second by ticket, and check that its write reaches the first."""
-    alice, bob = (federation.home(name, launch(lan, number)).init() for number, name in enumerate(("a", "b")))
+    alice, bob = (federation.home(name, launch).init() for name, launch in zip("ab", launchers, strict=True))
     alice.create_federation()
     alice.run(listen=list(ANY.values()), mdns=mdns).wait_ready()
     bob.join(alice.invite())
@@ -138,7 +155,8 @@ def test_ticket_works_over_a_cable_without_dhcp(tmp_path: Path) -> None:
     with Lan(2, dhcp=False) as lan, Federation(tmp_path) as federation:
         for number in range(2):
             add_interface(lan, number, "docker0", "172.17.0.1/16")
-        work_together(federation, lan, mdns=False)
+        # A fork would not see its bridges in /sys, so run the real command.
+        work_together(federation, [functools.partial(lan.exec, number) for number in range(2)], mdns=False)
 
 
 def test_a_node_on_wifi_is_also_found_over_its_cable(tmp_path: Path) -> None:
@@ -146,4 +164,4 @@ def test_a_node_on_wifi_is_also_found_over_its_cable(tmp_path: Path) -> None:
     with Lan(2, dhcp=False) as lan, Federation(tmp_path) as federation:
         add_interface(lan, 0, "wlan0", "192.0.2.9/24")
         command("ip", "-n", lan.names[0], "route", "add", "default", "dev", "wlan0")
-        work_together(federation, lan, mdns=True)
+        work_together(federation, [functools.partial(forked, netns=netns) for netns in lan.names], mdns=True)

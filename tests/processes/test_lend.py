@@ -159,6 +159,9 @@ def test_status_says_how_to_fix_a_missing_tool(swarms, tmp_path):
     typed(alice, "lend", "builder", "--stop")
 
 
+@pytest.mark.covered_by(
+    "tests/processes/test_laptops.py::test_team_recovers_after_losing_its_quorum",
+)
 def test_any_acp_agent_is_lent_by_its_command(swarms):
     alice, bob = swarms
     typed(alice, "lend", "small", "--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)

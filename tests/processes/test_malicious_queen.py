@@ -51,7 +51,22 @@ def turn(liar: Home, lie: str, honest: list[Home]) -> None:
         home.wait_until(lambda status: status["quorum"]["weight"] == len(NAMES), "all four in reach")
 
 
-@pytest.mark.parametrize("lies", STORIES, ids="-".join)
+@pytest.mark.parametrize(
+    "lies",
+    [
+        STORIES[0],
+        pytest.param(
+            STORIES[1],
+            marks=pytest.mark.covered_by(
+                "tests/unit/protocol/governance/test_two_ballots.py::"
+                "test_node_that_sees_two_conflicting_ballots_in_flight_convicts_the_voter",
+                "tests/unit/chaos/test_byzantine.py::test_two_ballots_on_one_proposal_convict_the_queen",
+                "tests/processes/test_malicious_queen.py::test_decisions_continue_and_provable_faults_are_convicted",
+            ),
+        ),
+    ],
+    ids="-".join,
+)
 def test_decisions_continue_and_provable_faults_are_convicted(lies: tuple[str, ...], tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")

@@ -32,7 +32,21 @@ def has_begun(home) -> bool:
     return bool(status["federation_id"]) or len(status["peers"]) >= 2
 
 
-@pytest.mark.parametrize("seeds", [0, 2], ids=["mdns", "dns"])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(
+            0,
+            marks=pytest.mark.covered_by(
+                "tests/processes/test_one_line.py::test_five_machines_form_one_federation_despite_kills",
+                "tests/processes/test_one_line.py::"
+                "test_further_machines_join_and_a_wrong_or_replaced_secret_does_not",
+            ),
+        ),
+        2,
+    ],
+    ids=["mdns", "dns"],
+)
 @pytest.mark.parametrize("seed", range(20 if SOAK else 1))
 def test_five_machines_form_one_federation_despite_kills(tmp_path: Path, seed: int, seeds: int) -> None:
     draw = random.Random(f"{seed}/{seeds}")
