@@ -67,6 +67,11 @@ def newest_task(request: Request) -> dict[str, str]:
     return {"task": re.findall(r"Task ([0-9a-f]{32})", "".join(request.results))[-1]}
 
 
+@pytest.mark.covered_by(
+    "tests/processes/client/test_mcp_tools.py::test_a_conversation_about_a_repository",
+    "tests/interop/test_mcp_clients.py::test_claude_code_calls_a_typed_tool",
+    "tests/interop/test_mcp_clients.py::test_claude_codes_dialog_shows_the_whole_request_and_accept_sends_it",
+)
 def test_claude_code_has_another_swarm_change_a_repository(tmp_path: Path) -> None:
     repo = workshop.repository(tmp_path / "project")
     with workshop.borrower(tmp_path) as alpha, ScriptedModel() as model:

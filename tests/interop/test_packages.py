@@ -66,7 +66,15 @@ def swarms(tmp_path_factory, options):
         yield alice, bob
 
 
-@pytest.mark.parametrize("how", INSTALLS)
+ALSO_IN_A_SETUP = pytest.mark.covered_by(
+    "tests/interop/test_packages.py::test_a_package_is_installed_below_the_kept_directories",
+    "tests/interop/test_packages.py::test_setup_downloads_once_for_each_borrower",
+)
+
+
+@pytest.mark.parametrize(
+    "how", [pytest.param(how, marks=ALSO_IN_A_SETUP) if how in ("pip in a venv", "npm") else how for how in INSTALLS]
+)
 def test_a_package_is_installed_below_the_kept_directories(swarms, index, how):
     command, printed = INSTALLS[how]
     before = index.downloads.total()

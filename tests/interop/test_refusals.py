@@ -56,6 +56,11 @@ def test_both_operators_see_a_refusal_until_the_old_node_is_upgraded(tmp_path: P
 
 
 @pytest.mark.parametrize(("name", "shown"), TOO_OLD)
+@pytest.mark.covered_by(
+    "tests/unit/protocol/discovery/test_old_peers.py::"
+    "test_a_join_through_an_old_member_fails_and_succeeds_after_its_upgrade",
+    "tests/interop/test_refusals.py::test_both_operators_see_a_refusal_until_the_old_node_is_upgraded",
+)
 def test_a_join_through_an_old_member_fails_until_it_is_upgraded(tmp_path: Path, release, name, shown):
     with Federation(tmp_path) as federation:
         (alpha,), beta = founded(federation, release(COMMITS[name]), "alpha"), federation.home("beta").init()
@@ -68,6 +73,11 @@ def test_a_join_through_an_old_member_fails_until_it_is_upgraded(tmp_path: Path,
         beta.wait_ready()
 
 
+@pytest.mark.covered_by(
+    "tests/interop/test_rolling_upgrade.py::test_four_nodes_are_upgraded_one_by_one_under_writes",
+    "tests/unit/protocol/governance/test_rules_upgrade.py::"
+    "test_the_voters_adopt_rules_8_with_one_proposal_and_ask_no_operator",
+)
 def test_a_quorum_of_upgraded_voters_adopts_rules_8_and_a_voter_of_the_previous_release_follows(tmp_path, release):
     with Federation(tmp_path) as federation:
         homes = founded(federation, release(COMMITS[PREVIOUS]), "alpha", "beta", "gamma")

@@ -84,6 +84,9 @@ def test_four_nodes_are_upgraded_one_by_one_under_writes(tmp_path: Path, previou
             home.run(listen=listen)
             home.wait_until(takes_part, f"{home.name} to vote again", 40.0)
             wait_for_all_links(homes)
+            if home is homes[2]:  # a quorum is upgraded, and the last voter of the previous release follows it
+                for voter in homes:
+                    voter.wait_until(lambda status: status["consensus"]["protocol_version"] == 8, "rules 8", 60.0)
             decisions.append(decide(home, f"after change {number}"))
             assert all(writer.wait_for(MORE, 40.0) for writer in writers)
         for writer in writers:
