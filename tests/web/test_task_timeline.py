@@ -95,6 +95,7 @@ def test_double_charge_is_explained_without_overlapping_labels(page: Page, width
     expect(page.locator("#pinned")).to_contain_text("key=charge")
 
 
+@pytest.mark.covered_by("tests/web/test_task_timeline.py::test_double_charge_is_explained_without_overlapping_labels")
 def test_labels_of_a_busy_simulation_do_not_overlap(page: Page) -> None:
     scenario = named("recovery", swarms=3, faults_s=12)
     page.set_viewport_size({"width": 1_200, "height": 900})

@@ -102,7 +102,7 @@ def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:
 def test_the_simulators_workers_run_no_file_of_the_project(tmp_path: Path) -> None:
     (tmp_path / "signal.py").write_text("raise SystemExit('of another project')")
     (tmp_path / "src").mkdir()
-    fuzz = SCRIPT, "chaos", "fuzz", "--seeds", "2", "--swarms", "2", "--jobs", "2"
+    fuzz = SCRIPT, "chaos", "fuzz", "--seeds", "2", "--swarms", "2", "--for", "1s", "--jobs", "2"
     script = 'cd .. && PYTHONPATH=src "$@" 2>&1'
     assert "another project" not in beside(tmp_path / "src", PACKAGES, "sh", "-c", script, "sh", *fuzz)
 

@@ -108,8 +108,13 @@ def test_a_twin_that_proposes_two_blocks_is_convicted_by_evidence() -> None:
     assert evidence.convicted(proof.first, proof.second, group.federation, keys.verify) == queen(lead).public
 
 
+FURTHER_SEED = pytest.mark.covered_by(
+    "tests/unit/consensus/test_replica_group.py::test_replicas_agree_despite_loss_crashes_partitions_and_twins"
+)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(STORIES))
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=FURTHER_SEED) for seed in range(8, STORIES))])
 def test_replicas_agree_despite_loss_crashes_partitions_and_twins(seed: int) -> None:
     """The replicas never disagree, and all decide once the faults end."""
     rng = Rng(seed)

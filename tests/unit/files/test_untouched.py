@@ -55,8 +55,13 @@ def test_no_change_is_missed(tmp_path: Path, work: str) -> None:
     assert agent.packed(agent.counted()) == agent.packed() != nothing
 
 
+FURTHER_SEED = pytest.mark.covered_by(
+    "tests/unit/files/test_untouched.py::test_random_changes_are_packed_the_same_as_by_a_full_scan"
+)
+
+
 @pytest.mark.matrix
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=FURTHER_SEED) for seed in range(6, 20))])
 def test_random_changes_are_packed_the_same_as_by_a_full_scan(tmp_path: Path, seed: int) -> None:
     scramble(sent := write(tmp_path / "sent", SENT), draw := Random(seed))
     agent = Agent(sent, repo=bool(seed % 2))

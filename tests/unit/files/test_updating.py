@@ -33,8 +33,15 @@ class Turns:
         update(self.task, self.store, self.baseline, *last, self.sent)
 
 
+FURTHER_SEED = pytest.mark.covered_by(
+    "tests/unit/files/test_updating.py::test_random_edits_of_both_sides_give_the_files_that_were_sent"
+)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(3), *in_soak(*range(3, 8))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=FURTHER_SEED) for seed in (1, 2)), *in_soak(*range(3, 8))]
+)
 def test_random_edits_of_both_sides_give_the_files_that_were_sent(tmp_path, seed):
     draw, turns = random.Random(seed), Turns(tmp_path, {"a/a": "a\n", "b": "b\n"})
     for number in range(3):

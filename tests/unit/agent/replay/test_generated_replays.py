@@ -90,7 +90,15 @@ def seeds(quick: int, long: int, soak: int) -> list:
     return [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)]
 
 
-@pytest.mark.parametrize("seed", seeds(0, 4, 304))
+# Seed 0 gives the largest program. Seeds 1 to 3 have all of its constructs except `once`.
+FURTHER_SEED = pytest.mark.covered_by(
+    "tests/unit/agent/replay/test_generated_replays.py::test_a_program_takes_one_path_under_asyncio",
+    "tests/unit/agent/replay/test_generated_replays.py::"
+    "test_a_correct_program_that_resembles_a_mistake_is_not_stopped",
+)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=[pytest.mark.long, FURTHER_SEED]), *seeds(0, 4, 304)[1:]])
 def test_a_program_takes_one_path_under_asyncio(seed: int, monkeypatch) -> None:
     if seed % 2:
         delay_answers(monkeypatch, seed)
@@ -142,6 +150,12 @@ def test_a_program_that_breaks_the_rules_is_stopped_before_it_acts_wrongly(seed:
 
 
 @pytest.mark.parametrize("seed", seeds(0, len(MISTAKES), 50))
+@pytest.mark.covered_by(
+    "tests/unit/agent/replay/test_generated_replays.py::"
+    "test_a_program_that_breaks_the_rules_is_stopped_before_it_acts_wrongly",
+    "tests/unit/agent/replay/test_warnings.py::test_a_mistake_gets_a_warning",
+    "tests/unit/agent/replay/test_replay.py::test_a_different_path_can_be_only_a_warning",
+)
 def test_a_program_that_may_continue_does_no_harm_without_a_warning(seed: int, impatient) -> None:
     for run, harm in run_with(MISTAKES, seed, {"on_warning": "warn"}):
         assert not harm or run.warnings, f"seed {seed}, {run.crash}: {harm}"
