@@ -21,10 +21,6 @@ from tests.support.typist import Typist
 
 # Pages whose commands other tests also run. If you add a command to one of them, check that this is still true.
 COVERED = {
-    # docs/internals/chaos.md runs the same scenario.
-    "README.md": pytest.mark.covered_by(
-        "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
-    ),
     # docs/coding/best-of.md applies a checked result.
     "docs/coding/checks.md": pytest.mark.covered_by(
         "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",

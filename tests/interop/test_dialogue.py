@@ -109,13 +109,6 @@ async def test_codex_continues_while_its_question_is_pending_and_gets_the_answer
     assert work(model)[-1].text.count("Teal") == 1
 
 
-@pytest.mark.covered_by(
-    "tests/unit/lending/agents/test_acp_dialogue.py::test_late_steering_message_is_reported_only_if_the_agent_"
-    "received_it",
-    "tests/unit/lending/agents/test_acp_dialogue.py::test_retry_sends_only_the_messages_missing_from_the_history",
-    "tests/interop/test_conformance.py::test_preset_plans_and_changes_files",
-    "tests/interop/test_dialogue.py::test_an_approval_counts_after_its_agent_was_frozen",
-)
 @pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
 async def test_steering_is_delivered_once_mid_request_and_just_before_exit(tmp_path, model, preset):
     asked, steered = threading.Event(), threading.Event()

@@ -75,16 +75,7 @@ def test_answer_truncated_by_the_model_is_not_reported_as_done(nodes, model, cod
 @pytest.mark.parametrize(
     ("coder", "change"),
     [
-        pytest.param(
-            "codex",
-            ["--model-header", "openai-organization: other"],
-            marks=pytest.mark.covered_by(
-                "tests/unit/lending/agents/test_gateway_turns.py::"
-                "test_reasoning_from_another_account_is_stripped_and_the_rest_is_kept",
-                "tests/interop/test_vendors.py::test_conversation_continues_under_another_account_or_model",
-                "tests/interop/test_conformance.py::test_preset_plans_and_changes_files",
-            ),
-        ),
+        ("codex", ["--model-header", "openai-organization: other"]),
         pytest.param(
             "opencode --model gpt-5.5", ["--model-header", "openai-organization: other"], marks=pytest.mark.soak
         ),

@@ -66,9 +66,6 @@ def test_no_two_blocks_are_decided(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.covered_by(
-    "tests/model/test_model.py::test_no_two_blocks_are_decided",
-)
 def test_injected_bug_is_detected(fault: str, tmp_path: Path) -> None:
     told = checked(tmp_path, **FAULTS[fault])
     assert "Invariant Agreement is violated" in told, told

@@ -109,10 +109,6 @@ def test_demo_shows_a_move_a_question_a_lender_crash_and_a_branch(surroundings: 
     assert told.count("I added the test.") == 1, "the answer was already shown as live output"
 
 
-@pytest.mark.covered_by(
-    "tests/processes/test_demo.py::test_demo_reports_missing_git_and_bubblewrap_and_runs_the_rest",
-    "tests/processes/test_demo.py::test_demo_shows_a_move_a_question_a_lender_crash_and_a_branch",
-)
 def test_script_replaces_the_agent_without_a_sandbox(surroundings: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "bwrap").write_text("#!/bin/sh\necho 'No permissions to create new namespace' >&2\nexit 1\n")
     (tmp_path / "bwrap").chmod(0o755)

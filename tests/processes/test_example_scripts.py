@@ -39,12 +39,6 @@ def test_a_planner_in_a_closed_sandbox_splits_a_review(tmp_path: Path) -> None:
 
 @pytest.mark.sandbox
 @pytest.mark.history
-@pytest.mark.covered_by(
-    "tests/processes/test_example_scripts.py::test_a_planner_in_a_closed_sandbox_splits_a_review",
-    "tests/unit/cli/test_agent_rows.py::test_only_three_private_pools_get_a_command",
-    "tests/unit/lending/protocol/borrower/leases/test_trusted_lenders.py"
-    "::test_member_learns_whom_to_ask_for_a_pool_unless_its_owner_lends_it_to_nobody",
-)
 def test_a_script_that_polls_for_a_private_pool_ends_with_the_command_that_lends_it(tmp_path: Path) -> None:
     earlier = unpack(tmp_path, COMMITS["0.11"], "examples/planner")  # its `lend` names no borrowers
     (scratch := tmp_path / "scratch").mkdir()

@@ -107,14 +107,6 @@ def run_task(borrower: Home, lender: Home) -> None:
     ("seed", "machines", "duration_s"),
     [pytest.param(1, 6, 0, id="one-round"), pytest.param(2, 80, 600, id="ten-minutes", marks=pytest.mark.soak)],
 )
-@pytest.mark.covered_by(
-    "tests/processes/test_rolling_replacement.py::test_every_voter_is_replaced_and_nothing_is_lost",
-    "tests/simulation/test_fleet_work.py::test_a_task_that_an_expiry_stopped_runs_again",
-    "tests/unit/lending/protocol/borrower/leases/test_offers_converge.py"
-    "::test_lost_offers_and_move_offers_are_repaired",
-    "tests/unit/lending/protocol/borrower/leases/test_offers_converge.py"
-    "::test_offers_follow_an_expulsion_and_a_reinstatement",
-)
 def test_every_machine_runs_a_task_on_every_other_after_each_change(
     tmp_path: Path, seed: int, machines: int, duration_s: int
 ) -> None:

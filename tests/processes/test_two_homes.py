@@ -60,12 +60,6 @@ def show(home: Home, task: str) -> dict[str, Any]:
 
 
 @pytest.mark.sandbox
-@pytest.mark.covered_by(
-    "tests/processes/test_relay_command.py::test_a_join_and_a_task_outlive_the_relays_restart",
-    "tests/processes/test_two_homes.py::test_a_second_relay_takes_over_from_one_that_falls_silent",
-    "tests/processes/test_two_homes.py::test_a_move_outlives_a_restart_of_the_relay",
-    "tests/processes/client/test_task_commands.py::test_two_turns_change_a_repository",
-)
 def test_conversation_continues_when_its_relay_dies_mid_turn(team: Team, tmp_path: Path) -> None:
     alice, bob, first = team.alice, team.bob, team.relay
     repo = repository(tmp_path / "shop", {"cart.py": "TAX = 0\n"})

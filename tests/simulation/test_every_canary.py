@@ -48,10 +48,6 @@ COVERED = {
         "tests/unit/protocol/core/test_claims.py"
         "::test_an_unproven_claim_by_one_of_four_members_blocks_a_node_only_briefly",
     ),
-    "leader-trusts-own-clock": pytest.mark.covered_by(
-        "tests/unit/lending/protocol/shared/test_fleet_clock.py"
-        "::test_a_question_times_out_on_time_despite_one_wrong_clock",
-    ),
     "lost-turn-kept": pytest.mark.covered_by(
         "tests/unit/lending/protocol/hosted/test_hosted_lost_sessions.py"
         "::test_the_next_turn_cancels_the_turns_that_the_caller_has_lost",

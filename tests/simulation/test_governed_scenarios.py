@@ -299,7 +299,7 @@ COVERED_EXPIRY = pytest.mark.covered_by(
     [
         pytest.param({"s4": 3}, 1, marks=COVERED_EXPIRY),
         ({"s1": 2, "s2": 3, "s3": 3, "s4": 4}, 1),
-        pytest.param({"s1": 4, "s2": 5, "s3": 5, "s5": 6, "s7": 7}, 2, marks=COVERED_EXPIRY),
+        ({"s1": 4, "s2": 5, "s3": 5, "s5": 6, "s7": 7}, 2),
     ],
     ids=["one of four", "all of four", "five of seven"],
 )

@@ -160,10 +160,6 @@ def test_node_can_be_drained_and_resumed(scene: Scene) -> None:
         assert scene.alice.call("agents")["draining"] is draining
 
 
-@pytest.mark.covered_by(
-    "tests/web/test_failed_tasks.py::test_failures_are_found_explained_and_rerun",
-    "tests/web/test_approvers.py::test_home_shows_trouble_behind_newer_tasks_and_work_lists_every_question",
-)
 def test_filters_and_pagination_lead_to_a_queued_task_with_its_reason(scene: Scene) -> None:
     holder = scene.submit("stay in the way", to="bob")
     next(iter(holder.events()))
@@ -300,11 +296,6 @@ def test_a_redraw_keeps_focus_and_typing_and_a_reload_keeps_the_theme(scene: Sce
     expect(page.locator("body")).not_to_have_css("background-color", light)
 
 
-@pytest.mark.covered_by(
-    "tests/web/test_thread.py::test_hidden_tab_stops_polling_and_a_reader_cannot_send_messages",
-    "tests/web/test_projects.py::test_only_the_owner_decides_and_the_borrower_sees_the_comment",
-    "tests/web/test_remote_api.py::test_regranting_a_name_does_not_revalidate_its_old_credential_file",
-)
 def test_a_browser_with_a_certificate_gets_the_scope_of_its_grant(
     scene: Scene, browser: Browser, tmp_path: Path
 ) -> None:

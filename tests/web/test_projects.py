@@ -180,11 +180,6 @@ def test_only_the_owner_decides_and_the_borrower_sees_the_comment(scene: Scene, 
     expect(alice.page.get_by_role("button", name="Accept")).to_have_count(0)
 
 
-@pytest.mark.covered_by(
-    "tests/web/test_projects.py::test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted",
-    "tests/unit/lending/protocol/plans/test_plans.py::test_a_changed_step_cancels_its_old_task_and_a_cancel_stops_all",
-    "tests/web/test_page.py::test_markup_is_escaped_and_every_view_fits_a_phone_screen",
-)
 def test_plan_graph_shows_dependencies_and_reasons_and_can_be_cancelled(scene: Scene) -> None:
     bob = scene.bob
     steps = {

@@ -55,7 +55,6 @@ OPERATIONS = {*routes.OPERATIONS, *files.OPERATIONS, *OWN_OPERATIONS}
 ROUTES = {route.path for route in App(Mock(), Mock(), ()).routes}
 NOT_SERVED = {*(f"/v1/{name}" for name in OPERATIONS - set(SCOPES)), "/metrics", "/healthz", "/page/..%2Fapp.py"}
 PATHS = sorted(ROUTES | NOT_SERVED)
-ONE_OF_EACH_KIND = ["/", "/openapi.json", "/v1/status", f"/v1/{diffs.OPERATION}", "/v1/files/put", "/v1/invite"]
 UPPER = "import pathlib; file = pathlib.Path('a.txt'); file.write_text(file.read_text().upper()); print(1)"
 
 
@@ -126,17 +125,10 @@ def statuses(
     return found
 
 
-EVERY_COMBINATION = pytest.mark.covered_by(
-    "tests/web/test_remote_api.py::test_every_route_and_method_refuses_every_bad_login"
-)
-
-
-@pytest.mark.parametrize("extent", ["sample", pytest.param("all", marks=EVERY_COMBINATION)])
-def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path: Path, extent: str) -> None:
-    """The sample tries every route without a login, and every bad login and method on one route of each kind."""
-    url, good, revoked = server.site.api, server.grant(f"good-{extent}"), server.grant(f"revoked-{extent}")
+def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path: Path) -> None:
+    url, good, revoked = server.site.api, server.grant("good"), server.grant("revoked")
     token, revoked_token = token_of(url, good), token_of(url, revoked)
-    server.cli.json("access", "revoke", f"revoked-{extent}")
+    server.cli.json("access", "revoke", "revoked")
     claims = jwt.decode(token, options={"verify_signature": False})
     assert claims["exp"] - claims["iat"] == 3600
     key = Grants(server.cli.home).authority().derive(TOKEN_KEY)
@@ -154,21 +146,16 @@ def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path
     }
     guarded = [path for path in PATHS if path not in (LOGIN, TOKEN)]
     for case, (file, bad) in cases.items():
-        if extent == "all":
-            methods = METHODS if SOAK or bad is None else ("GET", "POST")  # CI tries the others only without a token
-            assert set(statuses(server, file, bad, guarded, methods)) == {401}, case
-        elif (file, bad) == (None, None):
-            assert set(statuses(server, file, bad, guarded, ("GET", "POST"))) == {401}, case
-        assert set(statuses(server, file, bad, ONE_OF_EACH_KIND)) == {401}, case
+        methods = METHODS if SOAK or bad is None else ("GET", "POST")  # CI tries the others only without a token
+        assert set(statuses(server, file, bad, guarded, methods)) == {401}, case
         if file != good:  # these two paths accept a good certificate as the login
             assert set(statuses(server, file, bad, [LOGIN, TOKEN])) == {401, 405}, case
-    methods = METHODS if extent == "all" else ("POST",)
     for scope, wider in (("read", ("tasks", "admin")), ("tasks", ("admin",))):
-        narrow = server.grant(f"{scope}-{extent}", scope)
+        narrow = server.grant(scope, scope)
         paths = [f"/v1/{name}" for name, needed in SCOPES.items() if needed in wider]
-        assert set(statuses(server, narrow, token_of(url, narrow), paths, methods)) == {403}, scope
+        assert set(statuses(server, narrow, token_of(url, narrow), paths)) == {403}, scope
         assert set(statuses(server, narrow, token, ["/v1/status"])) == {401}, "another certificate's token"
-    assert set(statuses(server, good, token, sorted(NOT_SERVED), methods)) == {404}
+    assert set(statuses(server, good, token, sorted(NOT_SERVED))) == {404}
 
 
 def test_the_table_names_real_operations_and_keeps_the_local_ones_out() -> None:

@@ -296,13 +296,6 @@ agent()(lambda task: task.ask(task.input, answer_type=Decision, timeout=86400)).
 """
 
 
-@pytest.mark.covered_by(
-    "tests/web/test_approvers.py::test_a_large_nested_form_stores_what_it_shows",
-    "tests/web/test_thread.py::test_an_open_thread_gets_questions_and_answers_them",
-    "tests/unit/lending/protocol/borrower/questions/test_typed_answers.py::"
-    "test_ambiguous_or_invalid_text_is_refused_with_advice",
-    "tests/web/test_page.py::test_markup_is_escaped_and_every_view_fits_a_phone_screen",
-)
 def test_answer_a_workers_typed_question_from_the_inbox(scene: Scene) -> None:
     page = scene.page
     typed(scene.bob, "lend", "billing", "--open", "--mode", "lines", "--", sys.executable, "-c", ASKING_WORKER)

@@ -90,15 +90,7 @@ def seeds(quick: int, long: int, soak: int) -> list:
     return [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)]
 
 
-# Seed 0 gives the largest program. Seeds 1 to 3 have all of its constructs except `once`.
-FURTHER_SEED = pytest.mark.covered_by(
-    "tests/unit/agent/replay/test_generated_replays.py::test_a_program_takes_one_path_under_asyncio",
-    "tests/unit/agent/replay/test_generated_replays.py::"
-    "test_a_correct_program_that_resembles_a_mistake_is_not_stopped",
-)
-
-
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=[pytest.mark.long, FURTHER_SEED]), *seeds(0, 4, 304)[1:]])
+@pytest.mark.parametrize("seed", seeds(0, 4, 304))
 def test_a_program_takes_one_path_under_asyncio(seed: int, monkeypatch) -> None:
     if seed % 2:
         delay_answers(monkeypatch, seed)
