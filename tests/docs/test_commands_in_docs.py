@@ -36,13 +36,6 @@ COVERED = {
         "tests/processes/test_task_branches.py"
         "::test_parallel_steps_merge_into_one_branch_and_an_agent_resolves_conflicts",
     ),
-    "docs/coding/reviews.md": pytest.mark.covered_by(
-        "tests/processes/test_review_commands.py::test_a_change_is_sent_back_and_then_accepted",
-        "tests/processes/test_review_commands.py::test_suggested_commands_lead_from_review_to_merge",
-        "tests/processes/test_review_commands.py::test_a_change_outlives_a_lost_repository_and_a_killed_node",
-        "tests/processes/test_replaced_files.py"
-        "::test_node_finishes_its_turn_refuses_new_tasks_and_asks_for_a_restart",
-    ),
     # docs/coding/team.md joins with a --no-vote ticket.
     "docs/operating/members.md": pytest.mark.covered_by(
         "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",

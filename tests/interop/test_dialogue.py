@@ -53,10 +53,6 @@ def work(model):
     return [one for one in model.requests if one.tools and "format" not in one.body.get("text", {})]
 
 
-@pytest.mark.covered_by(
-    "tests/unit/lending/agents/test_acp_dialogue.py::test_unrequested_plan_continues_if_no_user_is_attached",
-    "tests/interop/test_conformance.py::test_preset_behaves_as_documented",
-)
 async def test_claude_executes_an_unrequested_plan_when_unattended(tmp_path, model):
     steps = Call("EnterPlanMode", {}), *SCRIPTS["claude"].proposing("# One"), Shell("touch late")
     async with lent(tmp_path, model, "claude", ()) as driver:

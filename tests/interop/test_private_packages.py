@@ -122,11 +122,6 @@ def test_npm_can_neither_publish_nor_list_tokens(swarms, index):
 
 
 @pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
-@pytest.mark.covered_by(
-    "tests/interop/test_private_packages.py::test_package_manager_installs_without_exposing_the_token",
-    "tests/interop/test_packages.py::test_agent_installs_packages_and_the_borrower_is_warned_of_failures",
-    "tests/interop/test_packages.py::test_setup_downloads_once_for_each_borrower",
-)
 def test_setup_and_a_coding_agent_install_private_packages(swarms, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {".zenmesh.toml": 'setup = "uv tool install -q greet"\n'})

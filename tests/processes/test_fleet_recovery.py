@@ -63,13 +63,6 @@ def wait_for_leader(home: Home) -> str:
     return home.wait_until(lambda status: status["shared_tasks"]["serving"], "a leader")["shared_tasks"]["leader"]
 
 
-@pytest.mark.covered_by(
-    "tests/processes/test_fleet_recovery.py::test_fleet_is_recovered_with_its_shared_memory_tasks_and_workers",
-    "tests/unit/lending/protocol/shared/test_recovered_fleet.py"
-    "::test_a_survivor_that_is_behind_imports_the_best_log_and_continues_its_tasks",
-    "tests/unit/lending/protocol/shared/test_recovered_fleet.py"
-    "::test_status_warns_while_the_leader_cannot_be_replaced",
-)
 def test_three_of_five_voters_continue_the_shared_tasks(tmp_path: Path) -> None:
     with fleet(tmp_path, 5) as machines:
         for home in machines.homes:

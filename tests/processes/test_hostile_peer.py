@@ -155,18 +155,9 @@ MARKS = {
         "tests/unit/protocol/node/test_manners.py::test_sending_another_members_batch_is_a_replay",
         "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
     ),
-    "fork": pytest.mark.covered_by(
-        "tests/unit/protocol/node/test_manners.py::test_fork_bans_its_author_and_not_the_forwarder",
-        "tests/unit/protocol/node/test_manners.py::test_gossip_from_a_banned_member_is_dropped_unread",
-        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
-    ),
     "early": pytest.mark.covered_by(
         "tests/unit/protocol/node/test_manners.py::"
         "test_a_batch_from_the_future_is_applied_and_is_one_offence_per_link",
-        "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
-    ),
-    "slow-loris": pytest.mark.covered_by(
-        "tests/runtime/attacks/test_frames.py::test_slowly_sent_frame_times_out",
         "tests/processes/test_hostile_peer.py::test_honest_writes_continue_under_attack",
     ),
 }

@@ -65,12 +65,6 @@ def test_move_survives_a_temporary_link_outage(tmp_path: Path, how: str, step: S
 
 
 @pytest.mark.parametrize("how", [pytest.param("silent", marks=pytest.mark.soak), "closed"])
-@pytest.mark.covered_by(
-    "tests/unit/lending/protocol/test_moves.py::test_task_ends_exactly_once_whichever_move_step_fails",
-    "tests/unit/lending/protocol/test_moves.py::test_another_node_is_asked_when_the_first_one_is_lost",
-    "tests/unit/lending/protocol/test_moves.py::test_agent_resumes_at_the_source_when_the_destination_is_banned",
-    "tests/processes/test_moving.py::test_a_node_is_killed_while_an_agent_moves",
-)
 def test_move_is_aborted_if_the_link_stays_down(tmp_path: Path, how: str) -> None:
     """If the link stays down, the move is aborted and the task continues at the source."""
     with (tmp_path / "end").open("w") as end, scene(tmp_path) as it:

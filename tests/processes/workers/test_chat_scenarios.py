@@ -153,19 +153,7 @@ def lend_agents(node: zenmesh.Client, stack: ExitStack, *, hosted: bool) -> None
     ("kind", "victim"),
     [
         ("lent", "leader"),
-        pytest.param(
-            "lent",
-            "lender",
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_chat_scenarios.py::test_six_scenarios",
-                "tests/processes/workers/test_questions.py"
-                "::test_a_subtask_and_its_caller_wait_without_slots_across_crashes",
-                "tests/unit/lending/protocol/borrower/test_sessions.py"
-                "::test_tasks_run_in_order_and_each_starts_from_the_last_successful_state",
-                "tests/unit/lending/protocol/borrower/test_sessions.py"
-                "::test_a_new_task_waits_for_the_cleanup_of_the_task_that_it_cancels",
-            ),
-        ),
+        ("lent", "lender"),
         pytest.param(
             "hosted",
             "leader",

@@ -175,16 +175,6 @@ def test_the_caller_reads_only_the_errors_that_the_function_wrote_for_it(mesh: F
         mesh["search"].submit("refund", {"order": "4"}).result(PATIENCE_S)
 
 
-@pytest.mark.covered_by(
-    "tests/processes/workers/test_hosted_on_nodes.py"
-    "::test_a_refund_is_private_and_is_paid_once_although_both_nodes_are_killed",
-    "tests/unit/lending/protocol/hosted/test_hosted_privacy.py"
-    "::test_calls_reach_only_the_owners_agents_unless_they_name_a_swarm",
-    "tests/unit/lending/protocol/hosted/test_hosted_privacy.py"
-    "::test_calls_stay_with_the_owner_if_its_own_task_uses_the_hosted_agent",
-    "tests/processes/workers/test_hosted_on_nodes.py"
-    "::test_the_caller_reads_only_the_errors_that_the_function_wrote_for_it",
-)
 def test_the_shops_agent_is_not_used_even_if_billing_has_none(mesh: Federation) -> None:
     shop, billing, _ = mesh.nodes
     billing.stop_lending("fraud")

@@ -120,13 +120,6 @@ def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
         ]
 
 
-@pytest.mark.covered_by(
-    "tests/processes/workers/test_values_on_nodes.py::test_unknown_field_is_refused",
-    "tests/processes/workers/test_values_on_nodes.py::test_step_call_answer_and_message",
-    "tests/unit/agent/test_unknown_fields.py::test_field_that_the_type_reads_or_declares_as_ignored_is_accepted",
-    "tests/unit/lending/protocol/schemas/test_schema_contracts.py"
-    "::test_the_lender_reports_a_removed_field_unless_the_agent_checks_the_input",
-)
 def test_a_renamed_optional_field_is_never_ignored_silently(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     with zenmesh.LocalFederation("shop", "billing") as mesh:
