@@ -145,9 +145,9 @@ class PairingRequests(Service):
         peers = [peer for peer, one in self._revealed.items() if (one.parties.newcomer, one.code) == wanted]
         if len(peers) != 1:
             return Failure.rejected(
-                f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. If the"
-                " joining node shows this code, the request has expired or reached a different machine. The joining"
-                " node's operator must answer no at the prompt and try again"
+                f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. Check"
+                " that you typed both correctly. If the joining node shows this code, the request has expired or"
+                " reached a different machine, so its operator must answer no at the prompt and try again"
             )
         pairing = self._revealed[peers[0]]
         if not pairing.ticket:
