@@ -29,21 +29,7 @@ def home(tmp_path: Path) -> Iterator[Home]:
         made.kill()
 
 
-@pytest.mark.parametrize(
-    "sent",
-    [
-        signal.SIGTERM,
-        signal.SIGINT,
-        pytest.param(
-            signal.SIGHUP,
-            marks=pytest.mark.covered_by(
-                "tests/processes/test_run_command.py::test_signal_stops_the_node_cleanly_and_a_json_log_has_only_json",
-                "tests/processes/test_run_command.py::test_node_runs_with_any_home_path_and_closed_streams",
-            ),
-        ),
-    ],
-    ids=lambda sent: sent.name,
-)
+@pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP], ids=lambda sent: sent.name)
 def test_signal_stops_the_node_cleanly_and_a_json_log_has_only_json(home: Home, sent: signal.Signals) -> None:
     home.launch = subprocess.Popen
     home.run("--log-format", "json")

@@ -201,21 +201,6 @@ PLACES = [
 
 
 @pytest.mark.parametrize(("pool", "place"), PLACES, ids=str)
-@pytest.mark.parametrize(
-    "runner",
-    [
-        "run_worker",
-        pytest.param(
-            "local",
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_behaviours.py::test_sys_exit_fails_the_task_once",
-            ),
-        ),
-        "closed",
-        "shared",
-    ],
-    indirect=True,
-)
 def test_sys_exit_fails_the_task_once(runner, pool: str, place: tuple[str, ...]) -> None:
     for code, reason in (0, "sys.exit(0)"), (None, "sys.exit()"), ("no such customer", "no such customer"):
         assert_failed_once(runner.run(*place, "call_exit", code, pool=pool), reason)
@@ -223,21 +208,6 @@ def test_sys_exit_fails_the_task_once(runner, pool: str, place: tuple[str, ...])
 
 
 @pytest.mark.parametrize(("pool", "place"), [PLACES[0], PLACES[1], PLACES[-1]], ids=str)
-@pytest.mark.parametrize(
-    "runner",
-    [
-        "run_worker",
-        pytest.param(
-            "local",
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_behaviours.py::test_any_exception_fails_the_task_once",
-            ),
-        ),
-        "closed",
-        "shared",
-    ],
-    indirect=True,
-)
 def test_any_exception_fails_the_task_once(runner, pool: str, place: tuple[str, ...]) -> None:
     reasons = {"base": "Fatal", "keyboard": "KeyboardInterrupt", "generator": "GeneratorExit", "delay": "Failed"}
     reasons |= {"group": "sys.exit(3)", "unprintable": "UnprintableError", "cancelled": "ancelled"}
@@ -289,21 +259,6 @@ def test_an_input_may_be_nested_64_levels_deep(runner) -> None:
 @pytest.mark.parametrize(
     ("result", "reason"),
     [("{1}", "not JSON serializable"), ("float('nan')", "not JSON compliant"), ("'x' * (17 << 20)", "large results")],
-)
-@pytest.mark.parametrize(
-    "runner",
-    [
-        "run_worker",
-        pytest.param(
-            "local",
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_behaviours.py::test_a_result_that_cannot_be_sent_fails_the_task_once",
-            ),
-        ),
-        "closed",
-        "shared",
-    ],
-    indirect=True,
 )
 def test_a_result_that_cannot_be_sent_fails_the_task_once(runner, result: str, reason: str) -> None:
     assert_failed_once(runner.run("evaluate", result), reason)
@@ -413,21 +368,6 @@ def test_another_client_resumes_the_stream_of_a_running_task(node, project: Path
 # steps
 
 
-@pytest.mark.parametrize(
-    "runner",
-    [
-        "run_worker",
-        pytest.param(
-            "local",
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_behaviours.py::test_a_step_stores_a_result_up_to_its_limit",
-            ),
-        ),
-        "closed",
-        "shared",
-    ],
-    indirect=True,
-)
 def test_a_step_stores_a_result_up_to_its_limit(runner) -> None:
     size = (8 << 20) - len('""')
     assert runner.run("store_steps", size) == Outcome([size, size])

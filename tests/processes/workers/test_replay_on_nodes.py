@@ -171,21 +171,7 @@ def test_a_rollback_is_permanent_even_if_the_task_is_retried(federation, tmp_pat
     assert (tmp_path / "ledger").read_text().split() == ["flight", "full", "undo"]
 
 
-@pytest.mark.parametrize(
-    ("type_", "shared"),
-    [
-        pytest.param(
-            "pay",
-            False,
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_replay_on_nodes.py"
-                "::test_a_person_accepts_the_warning_that_has_stopped_a_task",
-            ),
-        ),
-        ("pay", True),
-        ("checkout", False),
-    ],
-)
+@pytest.mark.parametrize(("type_", "shared"), [("pay", False), ("pay", True), ("checkout", False)])
 def test_a_person_accepts_the_warning_that_has_stopped_a_task(federation, tmp_path: Path, type_, shared) -> None:
     ledger, node = tmp_path / "ledger", federation["a"]
     stopped = node.submit(type_, str(ledger), retries=3, subtask_depth=1, shared=shared)

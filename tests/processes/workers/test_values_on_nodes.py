@@ -84,22 +84,7 @@ def test_unknown_field_is_refused(mesh):
 
 
 @pytest.mark.parametrize(
-    ("worker", "concurrency"),
-    [
-        ("plain", 1),
-        ("wrapping", 1),
-        pytest.param(
-            "awaiting",
-            1,
-            marks=pytest.mark.covered_by(
-                "tests/processes/workers/test_values_on_nodes.py::test_context_variables_end_with_their_task",
-                "tests/unit/lending/agents/test_task_leftovers.py"
-                "::test_context_variable_does_not_reach_the_next_task",
-            ),
-        ),
-        ("awaiting", 4),
-        ("in_trio", 4),
-    ],
+    ("worker", "concurrency"), [("plain", 1), ("wrapping", 1), ("awaiting", 1), ("awaiting", 4), ("in_trio", 4)]
 )
 def test_context_variables_end_with_their_task(mesh, worker, concurrency):
     type_ = f"{worker.replace('_', '-')}-{concurrency}"
