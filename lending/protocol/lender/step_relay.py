@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from lending.protocol.effects.agent_io import AnswerStep, StepAsked
 from lending.protocol.lender.grants import HeldGrants
+from lending.protocol.lender.left_overs import LeftOvers
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
 from lending.protocol.messages.large_steps import PART_BYTES
@@ -30,7 +31,6 @@ from wire.types import KIB, MIB, MessageType
 from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, page_name
 
 AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 128 KiB of its size
-MAX_LEFT_OVER = 16 * MIB  # bytes of once-only results whose runs have ended; the oldest are dropped
 SMALL = 4 * KIB  # a request of this size is sent regardless of the window
 WINDOW = 6 * MIB  # unanswered bytes per borrower; more could overflow the channel, which drops messages
 _OWN_CALL = -1  # the request is this node's own, and no agent waits for its answer
@@ -79,7 +79,7 @@ class StepRelay:
         self._grants = grants
         self._flush_stream = flush_stream
         self._open: dict[str, dict[int, _Open]] = {}  # by run name and request number
-        self._left_over: dict[tuple[str, int], int] = {}  # the sizes of the requests whose runs have ended
+        self._left_overs = LeftOvers()
         self._windows: dict[PeerId, _Window] = {}
         self._calls: dict[str, dict[str, int]] = {}  # by run and step name: the open request about a subtask
 
@@ -133,7 +133,7 @@ class StepRelay:
         name = run_name(peer, answer.run)
         if (entry := self._open.get(name, {}).get(answer.number)) is None:
             return
-        is_left_over = (name, answer.number) in self._left_over
+        is_left_over = self._left_overs.has(name, answer.number)
         if answer.refused and not is_left_over:
             return  # the borrower is cancelling the run, or has yet to learn that it moved
         self._settle(name, answer.number, now)
@@ -197,9 +197,9 @@ class StepRelay:
             out.add(Instruct(order=AnswerStep(run=asked.run, call=call, error=_REPLACED)))
 
     def _keep(self, name: str, entry: _Open, now: Instant) -> None:
-        self._left_over[name, entry.request.number] = entry.size
-        while sum(self._left_over.values()) > MAX_LEFT_OVER:
-            self._settle(*next(iter(self._left_over)), now)
+        self._left_overs.add(name, entry.request.number, entry.size)
+        while excess := self._left_overs.find_excess():
+            self._settle(*excess, now)
 
     def _send(self, name: str, entry: _Open, now: Instant, out: Outbox) -> None:
         peer, request = borrower_of(name), entry.request
@@ -238,7 +238,7 @@ class StepRelay:
             if window.sent.pop(number, 0):
                 self._context.timers.set(("step window", peer), now + 1, partial(self._send_queued, peer))
         self._context.timers.cancel(("step", number))
-        self._left_over.pop((name, number), None)
+        self._left_overs.discard(name, number)
         if (request := self._open[name].pop(number).request).subtask is not None:
             del self._calls[name][request.name]
             if not self._calls[name]:

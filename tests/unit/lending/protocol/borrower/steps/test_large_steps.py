@@ -93,6 +93,23 @@ def test_a_lost_attempt_still_delivers_its_once_only_result(worker: Worker) -> N
     assert worker.get("pay", once=True) == IMAGE
 
 
+@pytest.mark.long
+def test_an_ended_run_delivers_several_large_once_only_results(worker: Worker) -> None:
+    sim, first = worker.sim, worker.run
+    results = {f"render {number}": image(number, 6 * MIB) for number in range(3)}
+    for name in results:
+        tell(sim, "beta", EffectAsked(run=first.order.run, key=name))
+    drop(sim, MessageType.STEP_PART)
+    for name, result in results.items():
+        worker.send(name, result, once=True)
+    tell(sim, "beta", RunEnded(run=first.order.run, error="it was killed", lost=True))
+    sim.world.tamper = lambda host, peer, effect: effect.message
+    sim.world.run(60 * SECOND)
+    worker.cancel()
+    worker.submit()
+    assert [worker.get(name, once=True) == result for name, result in results.items()] == [True] * 3
+
+
 def test_parts_count_towards_the_size_limit(worker: Worker, monkeypatch) -> None:
     monkeypatch.setattr(agent_contract, "MAX_STEP_BYTES", 2 * MIB)
     worker.put("a", IMAGE)
