@@ -274,7 +274,7 @@ def test_step_keeps_common_types_that_its_annotation_does_not_declare(annotation
     [
         (Payment, Refund(usd=5), r"Refund would be read back as Payment: annotate it as `Refund \| Payment`"),
         (dict, {"color": Color.RED}, "color: Color would be read back as str: .* `Color`"),
-        (dict, {"by": {7: 1, "a": 2}}, r"by: its int keys .* `dict\[int, \.\.\.\]`"),
+        (dict, {"by": {7: 1, "a": 2}}, "by: its int keys .* use keys of one type"),
         (dict, {"limit": math.inf}, r"limit: JSON has no infinity .* `float \| None`"),
         (Any, {"token": SecretStr(SECRET)}, "token: a secret would be sent as asterisks"),
         (Any, {7: 1, "7": 2}, "two of its keys would become the same string"),

@@ -396,8 +396,9 @@ class _Comparison:
             return name
         if name == "str":
             raise InvalidValue(describe_at(path, _CHANGED))
-        problem = f"its {name} keys would be read back as other keys: annotate it as `dict[{name}, ...]`"
-        raise InvalidValue(describe_at(path, problem))
+        is_mixed = len(set(map(type, value))) > 1
+        remedy = "use keys of one type" if is_mixed else f"annotate it as `dict[{name}, ...]`"
+        raise InvalidValue(describe_at(path, f"its {name} keys would be read back as other keys: {remedy}"))
 
     def _compare_items(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
         hint: Hint = {}
