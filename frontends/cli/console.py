@@ -111,14 +111,16 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]], optional: Co
     To fit the terminal, the padding is reduced first, and then long columns wrap. If the terminal is still too
     narrow, each row is printed as a list of names and values.
     """
+    from rich.cells import cell_len, set_cell_size
+
     rows = list(rows)
     is_shown = [name not in optional or any(row[at] for row in rows) for at, name in enumerate(columns)]
     columns = list(compress(columns, is_shown))
     cells = [["-" if cell is None else clean(cell) for cell in compress(row, is_shown)] for row in rows]
-    widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
+    widths = [max(map(cell_len, column)) for column in zip(columns, *cells, strict=True)]
     if not on_terminal():
         for row in [list(columns), *cells]:
-            _line(_GAP.join(f"{cell:{width}}" for cell, width in zip(row, widths, strict=True)).rstrip())
+            _line(_GAP.join(map(set_cell_size, row, widths)).rstrip())
         return
     from rich.table import Table
 

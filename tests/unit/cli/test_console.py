@@ -67,6 +67,12 @@ def test_piped_table_is_not_truncated(monkeypatch: pytest.MonkeyPatch, capsys: p
     ]
 
 
+def test_piped_table_aligns_wide_characters(monkeypatch, capsys):
+    monkeypatch.setattr(console, "on_terminal", lambda: False)
+    console.table(["key", "n"], [["注文", 1], ["e\u0301", 2]])
+    assert capsys.readouterr().out.splitlines() == ["key   n", "注文  1", "e\u0301     2"]
+
+
 def test_table_wraps_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(console, "on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "60")
