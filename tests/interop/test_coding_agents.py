@@ -81,8 +81,10 @@ def knowing(*words):
     return lambda request: Say(f"missing: {[word for word in words if word not in request.text]}")
 
 
-def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch):
+def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch, request):
     alice, bob, carol = swarms
+    bob.cli("trust", "--remove", "*")  # as in a new home
+    request.addfinalizer(lambda: bob.cli("trust", "*"))
     path = npm.coding_agents()
     [page] = [page for page in documents() if page.name == "docs/coding/start.md"]
     commands = [one for block in page.blocks() if "make interop" in (block.reason or "") for one in block.commands()]
