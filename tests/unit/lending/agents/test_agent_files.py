@@ -82,8 +82,8 @@ async def test_lines_agent_gets_separate_input_and_output_directories(tmp_path: 
 @pytest.mark.long
 async def test_incomplete_directory_is_an_error(tmp_path: Path) -> None:
     async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as driver:
-        for agent in ("test-1", "other-1"):
-            ended = await driver.work(agent, files=bytes(32))
+        for agent in ("other-1", "test-1"):
+            ended = await driver.ended(await driver.start(agent, files=bytes(32)))
             assert "data is missing" in ended.error
             assert str(tmp_path) not in ended.error, "where the lender keeps things is nobody's business"
             assert ended.lost
