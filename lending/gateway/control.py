@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from lending.gateway.keys import read_key
+from lending.gateway.keys import read_key, with_key_remedy
 from lending.gateway.messages import (
     Access,
     Close,
@@ -141,7 +141,8 @@ class Gateway:
     def trouble(self) -> UpstreamError | None:
         """The upstream error that the lender should know about, including one that an agent is still retrying."""
         open_runs = (run for run in self._runs.values() if not run.closed.is_set())
-        return next(filter(_concerns_lender, (run.unrecovered for run in open_runs)), self._trouble)
+        failure = next(filter(_concerns_lender, (run.unrecovered for run in open_runs)), self._trouble)
+        return failure and with_key_remedy(failure, self._pool)
 
     async def serve(self) -> None:
         """Keep the gateway process running while it is needed.
@@ -411,7 +412,7 @@ class Gateway:
     def _remember(self, closed: Closed) -> None:
         self._learned = closed.learned
         if (failure := closed.trouble) and failure.remedy:
-            LOGGER.warning("agents of type %s: %s", self._pool.type, failure)
+            LOGGER.warning("agents of type %s: %s", self._pool.type, with_key_remedy(failure, self._pool))
         if _concerns_lender(failure):
             self._trouble = failure
         elif closed.accepted or (failure and failure.of_request):

@@ -9,7 +9,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from lending.gateway.apis import APIS
-from lending.gateway.messages import Access
+from lending.gateway.failures import BAD_KEY
+from lending.gateway.messages import Access, UpstreamError
 from lending.protocol.effects.agent_io import Pool
 from wire.text import NOT_UTF8, saved_text
 
@@ -47,6 +48,13 @@ def read_key(pool: Pool) -> str:
         return _key_in(os.environ.get(pool.key_env, ""), pool.model_api, pool.model_url)
     except ValueError as error:
         raise ValueError(f"the environment variable {pool.key_env} {error}") from None
+
+
+def with_key_remedy(failure: UpstreamError, pool: Pool) -> UpstreamError:
+    """Adapt the remedy for a rejected key to a pool that reads its key from the environment."""
+    if failure.remedy != BAD_KEY.remedy or pool.key_file or not pool.key_env:
+        return failure
+    return replace(failure, remedy=f"set {pool.key_env} to a valid API key for this server, and restart the node")
 
 
 def renewed(access: Access) -> Access:

@@ -346,6 +346,18 @@ def test_wait_reason_is_reported_to_the_borrower(open_run, model):
     assert "retry after 2 s" in waits[2].text
 
 
+@pytest.mark.long
+def test_remedy_for_a_rejected_key_names_its_environment_variable(model, monkeypatch, caplog):
+    monkeypatch.setenv("MODEL_KEY", "revoked-key")
+    model.queue.append(failure(401))
+    with gateway(model_api="openai", model_url=model.url, key_env="MODEL_KEY") as open_run:
+        run = open_run()
+        assert run.http.post(CHAT, json=WORK).status_code == 401
+        run.close()
+        assert run.gateway.trouble.remedy.startswith("set MODEL_KEY to a valid API key")
+    assert "set MODEL_KEY" in caplog.text
+
+
 @pytest.mark.matrix
 @pytest.mark.parametrize("status", [429, 503])
 def test_lender_is_warned_while_an_agent_is_retrying(model, key_file, status):
