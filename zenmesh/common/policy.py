@@ -26,8 +26,7 @@ def forbidden_text(type_: str, allowed: Sequence[str]) -> str:
 
 def untrusted_text(type_: str, lenders: Sequence[str], *, is_shared: bool = False) -> str:
     """Explain that only `lenders` offer an agent type, and how to allow one of them to run the task."""
-    names = ", ".join(lenders[:MAX_NAMED]) + (" and others" if len(lenders) > MAX_NAMED else "")
-    lender = lenders[0] if len(lenders) == 1 else "SWARM"
+    names, lender = _name_lenders(lenders)
     offered = f"agents of type {type_} are offered only by {names}"
     if is_shared:
         text = f"{offered}, outside your fleet: specify --to {lender} to send a shared task there"
@@ -35,6 +34,18 @@ def untrusted_text(type_: str, lenders: Sequence[str], *, is_shared: bool = Fals
         remedies = f"specify --to {lender} for this task, or run `zenmesh trust {lender}` for all tasks"
         text = f"{offered}, which you have not trusted to read your tasks: {remedies}"
     return Coded(Code.UNTRUSTED_LENDER, text)
+
+
+def trust_advice(lenders: Sequence[str]) -> str:
+    """Explain that untrusted `lenders` could run a task that the trusted ones cannot."""
+    names, lender = _name_lenders(lenders)
+    return f"{names} could take it: if you trust {lender} to read your tasks, run `zenmesh trust {lender}`"
+
+
+def _name_lenders(lenders: Sequence[str]) -> tuple[str, str]:
+    """Return a short list of the names, and the argument for a command that requires one of them."""
+    names = ", ".join(lenders[:MAX_NAMED]) + (" and others" if len(lenders) > MAX_NAMED else "")
+    return names, lenders[0] if len(lenders) == 1 else "SWARM"
 
 
 def trusted_members(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:

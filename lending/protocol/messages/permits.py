@@ -80,7 +80,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         Set `idle` if the work is a conversation with no running turn. The permit then stays valid for longer.
         """
         if not self.admits(swarm):
-            return "the borrower did not specify this swarm with --to, or trust it, before this task started"
+            return "the borrower did not specify this swarm with --to, or `zenmesh trust`, before this task started"
         if self.budget_milli is not None and cost_milli > self.budget_milli:
             return (
                 f"it costs {cost_milli / 1000:g} an hour, and the borrower's budget is {self.budget_milli / 1000:g}"

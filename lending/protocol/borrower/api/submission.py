@@ -489,7 +489,8 @@ class Submission(TaskService):
             return  # `derive` has checked the parent's swarms
         for swarm in map(SwarmId, subtask.swarms):
             if self._context.chain.member(swarm) is not None and not self._offers.trusts(swarm):
-                why = f"subtask rejected: the borrower does not trust {self._context.name_of(swarm)}"
+                name = self._context.name_of(swarm)
+                why = f"subtask rejected: the borrower does not trust {name}; its user can run `zenmesh trust {name}`"
                 raise Refused(FailureKind.REJECTED, Coded(Code.UNTRUSTED_LENDER, why))
         self._follow_trust(subtask)
 
@@ -617,7 +618,7 @@ class Submission(TaskService):
         if task.turn.has_history:
             want = requirements_of(replace(task, keeper=""))
         if unmet := self._offers.why_unmet(want):
-            raise Refused(FailureKind.REJECTED, unmet)
+            raise Refused(FailureKind.REJECTED, self._offers.suggest_trust(unmet, want))
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
         """Add a warning to each new task that uses a permission that the matching agents do not support.

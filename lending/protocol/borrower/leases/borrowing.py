@@ -158,10 +158,14 @@ class Borrowing(Service):
         """Return True if nobody has offered this agent type, but the first offers are still arriving."""
         return not (self.offers.are_complete(now) or any(offer.type == type_ for _, offer in self.offers))
 
-    def why_waiting(self, want: Requirements) -> str:
-        """Explain why no agent is available, including any problem with a local agent."""
+    def why_waiting(self, want: Requirements, movable: Requirements | None = None) -> str:
+        """Explain why no agent is available, including any problem with a local agent.
+
+        `movable` has the requirements that would apply if the task left its conversation's lender.
+        """
         own = self._own_problem(want.type) if self._context.me.peer in self.offers.candidates(want) else ""
-        return "; ".join(filter(None, [self.requests.own_refusal(want) or self.offers.why_waiting(want), own]))
+        why = "; ".join(filter(None, [self.requests.own_refusal(want) or self.offers.why_waiting(want), own]))
+        return self.offers.suggest_trust(why, movable or want)
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
         """If no lender offers this agent type, return a failure that lists the available types."""

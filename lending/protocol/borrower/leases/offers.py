@@ -32,9 +32,9 @@ from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
-from zenmesh.codes import Code, Coded
+from zenmesh.codes import Code, Coded, code_in
 from zenmesh.coding.images.names import lack_of
-from zenmesh.common.policy import access_text, forbidden_text, untrusted_text, withdrawn_text
+from zenmesh.common.policy import access_text, forbidden_text, trust_advice, untrusted_text, withdrawn_text
 
 FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)
@@ -522,7 +522,7 @@ class ReceivedOffers:
         if self._away_with(want) or any(map(self._direct.reaches, pending)):
             return ""  # another lender is offline, or has reconnected and not sent its offers yet
         reasons = [f"{self._context.name_of_peer(peer)}: {offer.paused}" for peer, offer in matching[:NAMED_AT_MOST]]
-        return f"no agent of type {want.type} can run this task: {'; '.join(reasons)}"
+        return self.suggest_trust(f"no agent of type {want.type} can run this task: {'; '.join(reasons)}", want)
 
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available."""
@@ -599,6 +599,22 @@ class ReceivedOffers:
         names = sorted(set(map(self._context.name_of_peer, lenders)))
         return untrusted_text(want.type, names, is_shared=self._context.me.peer == FLEET_PEER)
 
+    def suggest_trust(self, why: str, want: Requirements) -> str:
+        """Return `why`, followed by the command to trust a lender if only untrusted ones can take the task."""
+        context, type_ = self._context, want.type
+        if want.owner or context.me.peer == FLEET_PEER or self.is_forbidden(type_) or self._why_untrusted(want):
+            return why
+
+        def usable(changed: Requirements) -> list[PeerId]:
+            found = self.candidates(changed).items()
+            return [peer for peer, offer in found if offer.failing < offer.total and not self.denies(peer, type_)]
+
+        named = (peer for peer, offers in self._offers.items() if type_ in offers and self._is_named(want, peer))
+        swarms = tuple(filter(None, (context.swarm_of(peer) for peer in named if not self._may_choose(want, peer))))
+        if not swarms or usable(want) or not (others := usable(want._replace(swarms=swarms, while_trusted=()))):
+            return why
+        return Coded(code_in(why), f"{why}; {trust_advice(sorted(map(context.name_of_peer, others)))}")
+
     def _why_not_allowed(self, want: Requirements) -> str:
         return self._why_forbidden(want) or self._why_untrusted(want) or self._why_blocked(want)
 
@@ -664,6 +680,10 @@ class ReceivedOffers:
         While offers are still arriving after startup, the node assumes that a suitable lender exists.
         """
         want = want._replace(revision=1)  # a retry waits for its revision to be deployed again
+        failure = self._refusal(want, now)
+        return failure and Failure(kind=failure.kind, message=self.suggest_trust(failure.message, want))
+
+    def _refusal(self, want: Requirements, now: Instant) -> Failure | None:
         matching = self.matching(want)
         if len(owners := [peer for peer, offer in matching if offer.works_on]) > 1:
             message = (

@@ -66,8 +66,7 @@ class Dispatcher:
                 elif not want.hosted and self._borrowing.ask(want, now, out):
                     asked.add(task.id)
                 elif not (self._tasks.hosted and self._tasks.hosted.send(task, group.want, now, out)):
-                    reason = self._borrowing.why_waiting(group.want) + self._obstacles.remedy(group.want)
-                    self._explain(group, reason, now, out)
+                    self._explain(group, self._obstacles.why_waiting(group), now, out)
                     self._borrowing.requests.wait(want, now, out)
                     break
         self.start_polling(now)

@@ -23,6 +23,12 @@ LENDER_GONE = seconds(120)  # a turn without a deadline waits this long for the 
 LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease specified for this task has ended")
 
 
+def _movable(group: Group) -> Requirements:
+    """Return the requirements, without the pinned lender if another lender could continue the conversation."""
+    task = group.tasks[0]
+    return requirements_of(replace(task, keeper="")) if task.turn.has_history else group.want
+
+
 class Obstacles:
     """Changes no state. Each `why_` method returns "" if there is no obstacle."""
 
@@ -35,7 +41,10 @@ class Obstacles:
         self._store = store
         self._offers = offers
 
-    def remedy(self, want: Requirements) -> str:
+    def why_waiting(self, group: Group) -> str:
+        return self._borrowing.why_waiting(group.want, _movable(group)) + self._remedy(group.want)
+
+    def _remedy(self, want: Requirements) -> str:
         """Return a hint for when a task is waiting because the user's other tasks occupy the matching coding agents.
 
         Return "" if none of this node's tasks is running on a matching agent.
@@ -80,7 +89,7 @@ class Obstacles:
             return "has left the federation"
         if not task.admits(swarm):
             return "is not among the swarms specified with --to"
-        others = self._offers.candidates(requirements_of(replace(task, keeper="")))
+        others = self._offers.candidates(_movable(group))
         if others.keys() - {lender, *group.want.failed}:
             return self._why_unusable(group, lender)
         return ""
@@ -112,8 +121,7 @@ class Obstacles:
             return NAMED_HAVE_LEFT
         if context.is_out() and not self._offers.matching(group.want):
             return ONLY_OWN
-        movable = requirements_of(replace(task, keeper="")) if task.turn.has_history else group.want
-        if self._offers.are_complete(now) and (why := self._offers.why_paused_indefinitely(movable)):
+        if self._offers.are_complete(now) and (why := self._offers.why_paused_indefinitely(_movable(group))):
             return why
         if group.absent >= LENDER_GONE and (why := self._offers.why_no_schema(group.want)):  # no rollback has come
             return why

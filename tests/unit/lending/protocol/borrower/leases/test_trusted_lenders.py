@@ -21,7 +21,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.notices import SecretChanged
 from tests.support.backed import SPARE, await_eligible, backed, swap_roles, take_over
 from tests.support.borrower import name_of, refused
-from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell
+from tests.support.lenders import Tap, ask, coder, ended, forge, lenders, pool, restart, shown, submit, tell
 from tests.support.outcomes import mentions
 from tests.support.shared_fleet import SECRET, shared_fleet
 from tests.support.simulated_agents import SimulatedAgents
@@ -75,6 +75,42 @@ def test_queued_task_follows_the_current_list_and_a_running_one_finishes():
     assert len(agents.runs) == 1
     trust(sim, "beta")
     assert ended(sim, queued)["state"] == "DONE"
+
+
+@pytest.mark.parametrize("outage", ["drain", "crash"])
+@pytest.mark.parametrize("is_next_turn", [False, True])
+def test_waiting_task_names_the_untrusted_lender_that_could_run_it(outage, is_next_turn):
+    sim, agents = lenders(beta=coder(), gamma=coder())
+    trust(sim, "beta")
+    agents.takes = 2 * SECOND
+    first = ended(sim, submit(sim, want_files=True))
+    ask(sim, "beta", Drain()) if outage == "drain" else sim.world.crash(sim["beta"])
+    sim.world.run(SECOND)
+    tap, task = Tap(sim), submit(sim, continues=first["id"]) if is_next_turn else submit(sim)
+    sim.world.run(20 * SECOND)
+    assert mentions(shown(sim, task)["reason"], "beta", "`zenmesh trust gamma`")
+    assert not work_sent_to(tap, "gamma")
+    trust(sim, "beta", "gamma")
+    assert [ended(sim, task)[field] for field in ("state", "swarm")] == ["DONE", "gamma"]
+
+
+def test_trust_is_suggested_only_if_it_would_help():
+    sim, _ = lenders(beta=pool(), gamma=pool(cost_milli=5000))
+    trust(sim, "beta")
+    submit(sim)
+    assert "trust" not in shown(sim, submit(sim))["reason"]  # beta is only busy
+    ask(sim, "beta", Drain())
+    for restriction in {"swarm": "beta"}, {"budget": 1}:
+        assert "trust" not in shown(sim, submit(sim, **restriction))["reason"]
+    ask(sim, "gamma", Drain())
+    sim.world.run(SECOND)
+    assert "trust" not in shown(sim, submit(sim))["reason"]
+
+
+def test_refusal_names_the_untrusted_lender_that_supports_the_options():
+    sim, _ = lenders(beta=coder(models=("small",)), gamma=coder(models=("large",)))
+    trust(sim, "beta")
+    assert mentions(refused(sim, "alpha", TaskSubmit(type="indexer", model="large")).message, "`zenmesh trust gamma`")
 
 
 def test_swarm_that_has_left_uses_its_own_agents_and_its_namesake_is_not_trusted():
@@ -139,10 +175,10 @@ def test_member_that_offers_and_requests_everything_never_receives_work():
 
     request_every_pool("alpha")
     child = ask(sim, "alpha", subtask(type="indexer"))
-    assert "does not trust gamma" in refused(sim, "alpha", subtask(type="indexer", swarm="gamma")).message
+    assert "zenmesh trust gamma" in refused(sim, "alpha", subtask(type="indexer", swarm="gamma")).message
     for operation in subtask(type="refund"), RequestAgents(type="refund"), BookAgents(type="refund"):
         assert "only by gamma" in refused(sim, "alpha", operation).message
-    assert "trust it" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert "zenmesh trust" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
     steps = PlanStep(name="a", text="a", options=options), PlanStep(name="b", text="b", needs=("a",), options=options)
     ask(sim, "alpha", RunPlan(name="p", steps=steps))
     ask(sim, "beta", Drain())
