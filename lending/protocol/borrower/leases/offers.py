@@ -602,7 +602,7 @@ class ReceivedOffers:
     def suggest_trust(self, why: str, want: Requirements) -> str:
         """Return `why`, followed by the command to trust a lender if only untrusted ones can take the task."""
         context, type_ = self._context, want.type
-        if want.owner or context.me.peer == FLEET_PEER or self.is_forbidden(type_) or self._why_untrusted(want):
+        if want.owner or context.me.peer == FLEET_PEER or self.is_forbidden(type_):
             return why
 
         def usable(changed: Requirements) -> list[PeerId]:
@@ -611,9 +611,12 @@ class ReceivedOffers:
 
         named = (peer for peer, offers in self._offers.items() if type_ in offers and self._is_named(want, peer))
         swarms = tuple(filter(None, (context.swarm_of(peer) for peer in named if not self._may_choose(want, peer))))
-        if not swarms or usable(want) or not (others := usable(want._replace(swarms=swarms, while_trusted=()))):
+        if not swarms or usable(want) or self._why_untrusted(want):
             return why
-        return Coded(code_in(why), f"{why}; {trust_advice(sorted(map(context.name_of_peer, others)))}")
+        hosted = False if want.avoid and not want.hosted else want.hosted  # it cannot continue an earlier attempt
+        others = usable(want._replace(swarms=swarms, while_trusted=(), hosted=hosted))
+        names = sorted(map(context.name_of_peer, others))
+        return Coded(code_in(why), f"{why}; {trust_advice(names)}") if names else why
 
     def _why_not_allowed(self, want: Requirements) -> str:
         return self._why_forbidden(want) or self._why_untrusted(want) or self._why_blocked(want)

@@ -107,6 +107,15 @@ def test_trust_is_suggested_only_if_it_would_help():
     assert "trust" not in shown(sim, submit(sim))["reason"]
 
 
+def test_hosted_agent_is_not_suggested_for_a_task_that_has_started():
+    sim, _ = lenders(beta=pool(), gamma=pool(hosted=True))
+    trust(sim, "beta")
+    started = submit(sim)
+    sim.world.crash(sim["beta"])
+    sim.world.run(60 * SECOND)
+    assert [shown(sim, task)["reason"].count("trust gamma`") for task in (started, submit(sim))] == [0, 1]
+
+
 def test_refusal_names_the_untrusted_lender_that_supports_the_options():
     sim, _ = lenders(beta=coder(models=("small",)), gamma=coder(models=("large",)))
     trust(sim, "beta")
