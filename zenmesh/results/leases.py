@@ -167,7 +167,7 @@ class Drain(Moves):
     working: int
     """The number of agents that are still running a task on this node."""
     moving: int
-    """The number of moves in progress."""
+    """The number of moves in progress. It is 1 while the last once-only results are being sent."""
     staying: list[Staying]
     """The work that cannot be moved."""
     results: int

@@ -234,7 +234,8 @@ class Runs(Service):
         run.
         """
         nodes = self._context.speaks_for(self._context.successor_of(peer))
-        return next((node for node in nodes if self.knows(run_name(node, run))), peer)
+        checks = self.knows, self._questions.steps.has
+        return next((node for node in nodes if any(check(run_name(node, run)) for check in checks)), peer)
 
     def _under_way(self, name: str) -> bool:
         roster = self._roster
@@ -243,6 +244,9 @@ class Runs(Service):
     def unfetched(self) -> int:
         """Return the number of results that borrowers have not fetched yet."""
         return len(self._results)
+
+    def has_unrecorded_effects(self) -> bool:
+        return self._questions.steps.has_unrecorded_effects()
 
     def has_result(self, peer: PeerId, run: str) -> bool:
         """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
@@ -253,7 +257,8 @@ class Runs(Service):
         name = run_name(peer, run)
         if name not in self._roster.runs:
             self._grants.repeat_done(name, now, out)
-        if not self._results.repeat(name, now, out) and not self._under_way(name):
+        # "Lost" would free the run's grants, and the borrower would then refuse the results that are being sent.
+        if not (self._results.repeat(name, now, out) or self._under_way(name) or self._questions.steps.has(name)):
             unknown = TaskResult(run, None, why_unknown, lost=True, uncounted=True)
             self._direct.send(peer, MessageType.TASK_RESULT, unknown, now, out)
 

@@ -38,6 +38,7 @@ LOOK_WHILE_MOVING = seconds(0.25)
 LOOK = seconds(2)
 FIRST_RETRY = seconds(15)
 LAST_RETRY = seconds(900)
+DELIVERY_WAIT = seconds(300)  # for the once-only results of runs that have left, which exist only in memory
 MAX_CONCURRENT_CONVERSATIONS = 8
 
 
@@ -80,6 +81,8 @@ class Draining(Service):
         self._attempts: dict[Work, _Attempts] = {}
         self._waiters: list[int] = []
         self._earlier: set[bytes] = set()  # moves that had ended before the last `drain`
+        self._deliver_by: Instant = 0
+        self._is_delivering = False
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {Drain: self._drain, GetDrain: self._show}
@@ -119,6 +122,8 @@ class Draining(Service):
     def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
         if self._availability.draining:
             self._availability.drained_until = now
+        else:
+            self._deliver_by = now + DELIVERY_WAIT
         self._availability.draining = not operation.undo
         out.notify(Reconfigured())
         out.persist(RecordKind.DRAIN, cbor.encode_struct(Drained(not operation.undo)))
@@ -155,7 +160,10 @@ class Draining(Service):
                 if not attempts.obstacle:
                     self._start(work, attempts, now, out)
                     room -= 1
-        if not self._availability.draining or not (self._lender.roster.runs or self._moving()):
+        if is_busy := bool(self._lender.roster.runs or self._moving()):
+            self._deliver_by = now + DELIVERY_WAIT
+        self._is_delivering = not is_busy and now < self._deliver_by and self._runs.has_unrecorded_effects()
+        if not (self._availability.draining and (is_busy or self._is_delivering)):
             for request_id in self._waiters:
                 self._reply(request_id, out)
             self._waiters.clear()
@@ -166,7 +174,7 @@ class Draining(Service):
         wall_ms = self._context.wall_ms(now)
         waits = [min(LOOK_AT_CLOCK, (at_ms - wall_ms) * MILLISECOND) for at_ms in changes if at_ms is not None]
         if self._attempts or self._availability.draining:
-            waits.append(LOOK_WHILE_MOVING if self._moving() else LOOK)
+            waits.append(LOOK_WHILE_MOVING if self._is_delivering or self._moving() else LOOK)
         if waits:
             self._context.timers.set("draining", now + min(waits), self._look)
 
@@ -204,7 +212,7 @@ class Draining(Service):
             "draining": self._availability.draining,
             "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
             "working": len(self._lender.roster.runs),
-            "moving": self._moving(),
+            "moving": 1 if self._is_delivering else self._moving(),
             "staying": staying,
             "results": self._runs.unfetched(),
         }
