@@ -39,7 +39,7 @@ def untrusted_text(type_: str, lenders: Sequence[str], *, is_shared: bool = Fals
 def trust_advice(lenders: Sequence[str]) -> str:
     """Explain that untrusted `lenders` could run a task that the trusted ones cannot."""
     names, lender = _name_lenders(lenders)
-    return f"{names} could take it: if you trust {lender} to read your tasks, run `zenmesh trust {lender}`"
+    return f"not trusted, but available: {names}. To let {lender} read your tasks, run `zenmesh trust {lender}`"
 
 
 def _name_lenders(lenders: Sequence[str]) -> tuple[str, str]:
