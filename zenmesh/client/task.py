@@ -770,6 +770,8 @@ class Task:
     def _update(self, row: dict[str, Any], deadline: Deadline | None = None) -> TaskInfo:
         known, lenders = self.info.get("warnings", []), _lenders(self.info)
         self.info = cast("TaskInfo", row)
+        if deadline is not None:
+            deadline.why = (row["state"] == "QUEUED" and row.get("reason")) or ""
         if (further := _lenders(self.info)[max(1, len(lenders)) :]) and (sent := self.info.get("sent_files")):
             self._warn_of_withdrawn(sent, further, deadline)
         for warning in warnings_in(row, self.id):

@@ -298,13 +298,13 @@ class Deadline:
     """The deadline for a caller's `timeout`.
 
     `what` is the start of the timeout message. For example, "no message arrived" becomes "no message arrived within 5
-    s".
+    s". `why`, if set, is appended to it.
     """
 
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout
         self._end = _now() + self._timeout
-        self.what = what
+        self.what, self.why = what, ""
 
     @property
     def left_s(self) -> float:
@@ -321,5 +321,5 @@ class Deadline:
     def pause(self, seconds: float = 0) -> None:
         """Sleep, but not past the deadline. Raises WaitTimeout if the deadline has already passed."""
         if not self.left_s:
-            raise WaitTimeout(f"{self.what} within {self._timeout:g} s")
+            raise WaitTimeout(f"{self.what} within {self._timeout:g} s" + (self.why and f": {self.why}"))
         pause(min(seconds, self.left_s))

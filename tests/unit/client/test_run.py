@@ -49,6 +49,16 @@ def test_after_a_timeout_the_same_key_waits_for_the_same_task():
     assert (client.run("indexer", 7, key="k"), len(node.agents.runs)) == ({"by": "beta"}, 1)
 
 
+def test_a_timeout_says_why_the_task_is_queued():
+    client = zenmesh.connect(node := Node(50))
+    running = client.submit("indexer", 1)
+    node.sim.world.run(SECOND)
+    with pytest.raises(zenmesh.WaitTimeout, match="within 0 s: no agent of type indexer is free"):
+        client.run("indexer", 2, timeout=0)
+    with pytest.raises(zenmesh.WaitTimeout, match=r"within 0 s$"):
+        running.wait(timeout=0)
+
+
 async def test_the_async_client_converts_the_result_of_a_turn():
     class Reply(BaseModel):
         by: str
