@@ -9,9 +9,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from lending.gateway.apis import APIS
-from lending.gateway.failures import BAD_KEY
 from lending.gateway.messages import Access, UpstreamError
 from lending.protocol.effects.agent_io import Pool
+from lending.protocol.messages.fixed_texts import KEY_REFUSED
 from wire.text import NOT_UTF8, saved_text
 
 MAX_KEY_BYTES = 16 * 1024
@@ -52,7 +52,7 @@ def read_key(pool: Pool) -> str:
 
 def with_key_remedy(failure: UpstreamError, pool: Pool) -> UpstreamError:
     """Adapt the remedy for a rejected key to a pool that reads its key from the environment."""
-    if failure.remedy != BAD_KEY.remedy or pool.key_file or not pool.key_env:
+    if failure.reason != KEY_REFUSED or pool.key_file or not pool.key_env:
         return failure
     return replace(failure, remedy=f"set {pool.key_env} to a valid API key for this server, and restart the node")
 
