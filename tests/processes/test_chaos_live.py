@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,18 +16,23 @@ import pytest
 from chaos.live.named import make_plan, scenario_of
 from chaos.scenarios.scenario import dump
 from tests.support.commands import conforms
-from tests.support.forking import FRESH_NODES
+from tests.support.forking import AVAILABLE, FRESH_NODES, forked
 from tests.support.processes import ZENMESH, patiently, zenmesh
 
 pytestmark = pytest.mark.processes
 
 PATIENCE_S = 300.0  # a run waits for many processes, each with its own timeout
+LIMIT_FOR_FORKS = "import chaos.live.checks; chaos.live.checks.MAX_RSS *= 2"  # a fork takes more memory than a node
 
 
-def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
-    """Run the command, check that it passed and cleaned up, and return its result."""
-    env = {"TMPDIR": str(tmp_path), **FRESH_NODES}  # a run limits the nodes' memory
-    ran = zenmesh("chaos", "live", *arguments, "--json", check=False, env=env, patience_s=PATIENCE_S)
+def live(tmp_path: Path, *arguments: str, forks: bool = False) -> dict[str, Any]:
+    """Run the command, check that it passed and cleaned up, and return its result.
+
+    With `forks`, the nodes start much faster, but the run does not check their real memory limit.
+    """
+    env = {"TMPDIR": str(tmp_path), **({} if forks else FRESH_NODES)}
+    launch = partial(forked, prelude=LIMIT_FOR_FORKS if forks and AVAILABLE else "")
+    ran = zenmesh("chaos", "live", *arguments, "--json", check=False, env=env, patience_s=PATIENCE_S, launch=launch)
     assert ran.code == 0, ran
     told: dict[str, Any] = ran.json
     conforms(told, "chaos-live")
@@ -58,7 +64,7 @@ def test_three_swarms_lend_to_each_other(tmp_path: Path) -> None:
 
 
 def test_three_fully_partitioned_swarms_keep_working_and_converge(tmp_path: Path) -> None:
-    told = live(tmp_path, "apart", "--for", "4s", "--no-root")
+    told = live(tmp_path, "apart", "--for", "4s", "--no-root", forks=True)
     assert [fault["what"] for fault in told["faults"]] == ["cut: s1 | s2 s3", "cut: s2 | s3"]
     assert told["happened"]["tasks"]["done"] > 0
     assert told["happened"]["decisions"]["approved"] >= 3
@@ -69,7 +75,7 @@ def test_nodes_recover_from_a_kill_with_gossip_only_writes(tmp_path: Path) -> No
     homes.mkdir()
     recovery = dump(scenario_of(make_plan("recovery", seed=1, swarms=3, seconds=4)))
     file.write_text(json.dumps(json.loads(recovery) | {"config": {"gossip_writes": True}}))
-    told = live(homes, str(file), "--no-root", "--trace", str(page))
+    told = live(homes, str(file), "--no-root", "--trace", str(page), forks=True)
     assert sum("killed" in fault["what"] for fault in told["faults"]) >= 1
     data = json.loads(page.read_text().partition('id="data">')[2].partition("</script>")[0])
     batch = -1 - data["texts"].index("BATCH")

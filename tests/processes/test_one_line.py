@@ -9,11 +9,15 @@ import random
 import re
 import shlex
 import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.support.fleets import NAME, fleet, one_federation
+from tests.support.fleets import NAME, Fleet, fleet, one_federation
+from tests.support.forking import forked
 from tests.support.needs import SOAK
 from tests.support.processes import ZENMESH, patiently, zenmesh
 from wire.errors import NotRunning
@@ -21,6 +25,28 @@ from wire.errors import NotRunning
 pytestmark = [pytest.mark.netns, pytest.mark.processes]
 
 EXPECT = "--expect", "3"
+# Gives a fork its own /etc/resolv.conf, in a private mount namespace.
+USE_RESOLVER = """
+import ctypes
+libc, CLONE_NEWNS, MS_BIND, MS_REC, MS_PRIVATE = ctypes.CDLL(None), 0x20000, 0x1000, 0x4000, 0x40000
+if (
+    libc.unshare(CLONE_NEWNS)
+    or libc.mount(None, b"/", None, MS_REC | MS_PRIVATE, None)
+    or libc.mount({file!r}, b"/etc/resolv.conf", None, MS_BIND, None)
+):
+    raise SystemExit("cannot replace /etc/resolv.conf")
+"""
+
+
+@contextmanager
+def forked_fleet(directory: Path, count: int, *, seeds: int) -> Iterator[Fleet]:
+    """Like `fleet`, but the nodes are forks even if they use its name server."""
+    with fleet(directory, count, seeds=seeds) as machines:
+        if seeds:
+            prelude = USE_RESOLVER.format(file=bytes(directory / "resolv.conf"))
+            for home, netns in zip(machines.homes, machines.lan.names, strict=False):
+                home.launch = partial(forked, netns=netns, prelude=prelude)
+        yield machines
 
 
 def has_begun(home) -> bool:
@@ -50,7 +76,7 @@ def has_begun(home) -> bool:
 @pytest.mark.parametrize("seed", range(20 if SOAK else 1))
 def test_five_machines_form_one_federation_despite_kills(tmp_path: Path, seed: int, seeds: int) -> None:
     draw = random.Random(f"{seed}/{seeds}")
-    with fleet(tmp_path, 5, seeds=seeds) as machines:
+    with forked_fleet(tmp_path, 5, seeds=seeds) as machines:
         homes = machines.homes
         for home in draw.sample(homes, len(homes)):
             machines.up(home, *EXPECT)
@@ -93,7 +119,7 @@ def test_further_machines_join_and_a_wrong_or_replaced_secret_does_not(tmp_path:
 
 
 def test_machine_waits_for_its_seed_and_a_wiped_one_rejoins(tmp_path: Path) -> None:
-    with fleet(tmp_path, 2, seeds=1) as machines:
+    with forked_fleet(tmp_path, 2, seeds=1) as machines:
         seed, other = machines.homes
         machines.up(other, "--expect", "1")
         other.wait_until(lambda status: status["waiting_for"] == [f"{NAME}:4150"], "waiting for the seed")

@@ -7,10 +7,12 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from chaos.live.netns import Lan
+from tests.support.forking import forked
 from tests.support.processes import Federation, all_vote, patiently
 from zenmesh import ZenmeshError
 
@@ -40,7 +42,7 @@ class History:
     def __init__(self, lan, federation, ledger):
         self.lan, self.tasks, self.stop = lan, {}, threading.Event()
         self.homes = [
-            federation.home(name, lambda argv, at=at, **options: lan.exec(at, argv, **options))
+            federation.home(name, partial(forked, netns=lan.names[at]))
             for at, name in enumerate(("shop", "spare", "bank", "third"))
         ]
         shop, spare, bank, third = self.homes
