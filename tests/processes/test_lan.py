@@ -114,22 +114,19 @@ def test_both_sides_converge_after_a_partition_heals(tmp_path: Path, version: in
 
 def test_nodes_whose_addresses_all_changed_find_each_other_again(tmp_path: Path) -> None:
     with Lan(3, ipv6=False) as lan, federation_on(lan, tmp_path, 4) as homes:
+        lan.readdress(1)
+        homes[1].put("news", 1)
+        for home in (homes[0], homes[2]):
+            home.wait_for("news", {"b": 1})
+            home.wait_until(full, "everyone linked to everyone")
+            assert "failed swarm=b" not in home.log(), "a member whose address changed is not marked failed"
+
         for number in range(3):
             lan.readdress(number)
         homes[0].put("after", 1)
         for home in homes:
             home.wait_until(full, "everyone linked to everyone at new addresses", 60)
             home.wait_for("after", {"a": 1})
-
-
-def test_member_whose_address_changed_is_not_marked_failed(tmp_path: Path) -> None:
-    with Lan(3, ipv6=False) as lan, federation_on(lan, tmp_path, 4) as homes:
-        lan.readdress(1)
-        homes[1].put("news", 1)
-        for home in (homes[0], homes[2]):
-            home.wait_for("news", {"b": 1})
-            home.wait_until(full, "everyone linked to everyone")
-            assert "failed swarm=b" not in home.log()
 
 
 def add_interface(lan: Lan, number: int, name: str, address: str) -> None:
