@@ -14,6 +14,12 @@ pytestmark = pytest.mark.processes
 NAMES = ("one", "two", "three", "four", "five", "six")
 
 
+@pytest.mark.covered_by(
+    "tests/unit/protocol/members/test_admissions.py::test_a_ticket_states_whether_it_grants_a_vote_immediately",
+    "tests/unit/protocol/members/test_admissions.py::test_guest_participates_and_can_be_granted_a_vote",
+    "tests/unit/cli/test_cli_member.py::test_status_explains_why_a_member_has_no_vote",
+    "tests/processes/test_laptops.py::test_laptops_work_without_a_vote_and_no_decision_waits_for_them",
+)
 def test_newcomers_participate_immediately_and_members_decide_who_votes(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         first, *others = homes = [federation.home(name).init() for name in NAMES]

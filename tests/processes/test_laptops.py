@@ -33,14 +33,16 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
         conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
         assert server.cli("federation", "upgrade").json == {"protocol_version": 8}, "a late voter has not failed"
         ann = federation.home("ann").init().lend(type="echo", command=["cat"])
-        ann.join(server.cli("invite", "--no-vote").json["ticket"])
+        conforms(invited := server.cli("invite", "--no-vote").json, "invite")
+        ann.join(invited["ticket"])
         ann.run()
         server.wait_offered("echo")
         assert submit(server, "hello", "--type", "echo", "--wait")["result"] == "hello"
         server.put("plan", 1, replicated=True)
         assert "non-voting: ann" in server.cli_text("status")
 
-        server.cli("federation", "admit", "ann")
+        conforms(ann.status(), "status")
+        conforms(server.cli("federation", "admit", "ann").json, "federation-admit")
         wait_for_voters(2, server, ann)
         conforms(ann.cli("federation", "demote").json, "federation-demote")
         ann.kill()

@@ -112,7 +112,7 @@ def test_a_ticket_states_whether_it_grants_a_vote_immediately() -> None:
     ask_in(sim, "beta", ticket=str(first["ticket"]))
     second = result(sim.world.ask(sim["alpha"], Invite()))
     assert second["votes"] is False
-    assert mentions(second["note"], "cannot vote", "alpha", "invited 1 voting")
+    assert mentions(second["note"], "cannot vote", "alpha", "invited 1 voting", "`zenmesh federation admit NAME`")
 
 
 @pytest.mark.long
