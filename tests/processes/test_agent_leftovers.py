@@ -125,6 +125,10 @@ async def test_export_and_doctor_skip_the_files_of_a_running_task(tmp_path: Path
 
 
 @pytest.mark.root
+@pytest.mark.covered_by(  # CI runs these as an unprivileged user
+    "tests/processes/test_agent_leftovers.py::test_files_left_by_a_task_are_harmless",
+    "tests/processes/test_agent_leftovers.py::test_a_tree_that_a_killed_node_left_is_harmless",
+)
 def test_cleanup_also_works_for_an_unprivileged_user(tmp_path: Path) -> None:
     """Repeat some tests of this file as an ordinary user, because file modes do not restrict root."""
     bubblewrap()

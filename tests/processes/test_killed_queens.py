@@ -27,6 +27,11 @@ def grown(home: Home, since: int, by: int) -> bool:
 
 
 @pytest.mark.parametrize("kills", [4, pytest.param(200, marks=pytest.mark.soak)])
+@pytest.mark.covered_by(
+    "tests/processes/test_crashed_queens.py::test_federation_recovers_from_each_crash_point",
+    "tests/unit/consensus/test_killed_replicas.py"
+    "::test_a_replica_killed_after_any_effect_resumes_without_contradicting_itself",
+)
 def test_kills_never_cause_a_double_vote_or_a_lost_decision(kills: int, tmp_path: Path) -> None:
     chance, polls = Random(kills), VoteRecords()
     with Federation(tmp_path) as federation:

@@ -31,6 +31,16 @@ def agents(letters: Path, home: str = "") -> list[int]:
     return found
 
 
+@pytest.mark.covered_by(
+    "tests/unit/lending/protocol/borrower/scheduling/test_tasks.py::test_every_task_ends_while_machines_crash",
+    "tests/unit/lending/protocol/borrower/scheduling/test_tasks.py::test_an_effect_is_granted_once_over_all_attempts",
+    "tests/unit/lending/protocol/borrower/scheduling/test_tasks.py"
+    "::test_task_is_abandoned_if_its_nodes_keep_dying_without_progress",
+    "tests/unit/lending/protocol/borrower/scheduling/test_tasks.py::test_a_task_restarts_only_if_its_agent_was_lost",
+    "tests/processes/test_moving.py::test_a_node_is_killed_while_an_agent_moves",
+    "tests/processes/test_kept_results.py::test_each_batch_result_is_delivered_once_despite_kills",
+    "tests/processes/test_agent_trees.py::test_no_descendant_outlives_its_node",
+)
 def test_every_task_ends_and_each_side_effect_happens_once(tmp_path: Path) -> None:
     rng = random.Random(7)
     letters = tmp_path / "letters"

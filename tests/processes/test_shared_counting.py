@@ -63,6 +63,11 @@ def cluster(tmp_path: Path, forks: None) -> Iterator[LiveCluster]:
         ground.close()
 
 
+@pytest.mark.covered_by(
+    "tests/unit/protocol/replication/test_shared_memory.py::test_concurrent_additions_by_four_swarms_are_all_counted",
+    "tests/processes/client/test_python_client.py::test_increments_count_once_across_crashes_and_clean_stops",
+    "tests/processes/test_example_scripts.py::test_agents_finish_one_shared_plan",
+)
 def test_every_addition_counts_once(cluster: LiveCluster) -> None:
     cluster.form()
     assert "LEARNER" not in {row["state"] for swarm in cluster.swarms for row in swarm.call("members")["members"]}
