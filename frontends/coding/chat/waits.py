@@ -52,8 +52,6 @@ def wait_of(talk: ChatController) -> Wait | None:
 
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     """Return what an unfinished turn is waiting for."""
-    from lending.gateway.failures import BAD_KEY
-
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
         expected = (
@@ -62,7 +60,7 @@ def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
             else ""
         )
         if turn.get("reason_code") == Code.BAD_KEY:
-            reason += f". If you are the lender, {BAD_KEY.remedy} (shown by `zenmesh lend {turn['type']}`)"
+            reason += f". If you are the lender, replace the key (`zenmesh lend {turn['type']}` shows where it is)"
         return Wait(f"Waiting for an agent{expected}", since, reason)
     if fetching := _FETCHING.fullmatch(turn["note"] or ""):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)

@@ -145,7 +145,7 @@ def test_a_wait_for_a_valid_key_says_where_the_key_is() -> None:
     shown = waiting(
         Transcript(), state="QUEUED", type="coder", reason=f"alice: {BAD_KEY.reason}", reason_code="bad_key"
     )
-    assert "key file (shown by `zenmesh lend coder`)" in " ".join(shown.split())
+    assert "replace the key (`zenmesh lend coder` shows where it is)" in " ".join(shown.split())
 
 
 def test_each_step_of_a_turn_is_named() -> None:

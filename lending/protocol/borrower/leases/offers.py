@@ -541,10 +541,7 @@ class ReceivedOffers:
         if stated and all(self.denies(peer, want.type) for peer in candidates):
             return f"no agent of type {want.type} is available now: {'; '.join(stated)}"
         if not candidates:
-            return (
-                f"all swarms with {want.type} agents are draining and not accepting new tasks:"
-                f" {self._names(matching)}"
-            )
+            return f"the task's possible lenders are draining and not accepting new tasks: {self._names(matching)}"
         total = sum(offer.total for offer in candidates.values())
         why = [f"no agent of type {want.type} is free: all are busy or have not started ({total} in total)", *stated]
         if assigned := {peer: offer.assigned for peer, offer in candidates.items() if offer.assigned}:
@@ -631,7 +628,7 @@ class ReceivedOffers:
         if mismatch := self.why_no_schema(want):
             return mismatch
         if away := self._away_with(want):
-            return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
+            return f"the task's possible lenders of {want.type} agents are unreachable: {self._names(away)}"
         if (want.schema or want.mismatches) and self._is_starting(want):
             return f"an agent of type {want.type} is still starting, and the others have a different schema"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
