@@ -861,12 +861,12 @@ class Client:
     def drain(self, *, undo: bool = False, wait: bool = False, timeout: float | None = None) -> results.Drain:
         """Stop accepting new tasks and migrate running work to other swarms. Return the drain status.
 
-        With `undo`, resume accepting tasks. With `wait`, block until all agents are idle and no migration is in
-        progress, and raise `WaitTimeout` after `timeout` seconds.
+        With `undo`, resume accepting tasks. With `wait`, block until all agents are idle, no migration is in progress
+        and all once-only results are stored, and raise `WaitTimeout` after `timeout` seconds.
         """
         deadline = Deadline(timeout, "the node did not finish draining")
         state = self.call("drain", {"undo": undo})
-        while wait and state["draining"] and (state["working"] or state.get("moving")):
+        while wait and state["draining"] and (state["working"] or state.get("moving") or state.get("unstored")):
             deadline.pause(_LOOK_S)
             state = self._session.retry("drain/status", None, deadline)
         return cast("results.Drain", state)

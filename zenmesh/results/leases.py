@@ -167,7 +167,9 @@ class Drain(Moves):
     working: int
     """The number of agents that are still running a task on this node."""
     moving: int
-    """The number of moves in progress. It is 1 while the last once-only results are being sent."""
+    """The number of moves in progress."""
+    unstored: int
+    """The number of once-only results that borrowers have yet to store. They are lost if this node stops."""
     staying: list[Staying]
     """The work that cannot be moved."""
     results: int

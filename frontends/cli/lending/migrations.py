@@ -90,11 +90,11 @@ def drain(
     node = node_of(home, credentials)
     result = node.call("drain", {"undo": undo})
     printed: list[str] = []
-    while wait and result["draining"] and (result["working"] or result["moving"]):  # this may take hours
-        for line in [_stays(row) for row in result["staying"] if row["agent"]]:
+    while wait and result["draining"] and (result["working"] or result["moving"] or result.get("unstored")):
+        for line in _list_waits(result):  # they may take hours
             if line not in printed and not as_json:
                 printed.append(line)
-                _tell_waiting(line)
+                sys.stderr.write(clean(line) + "\n")
         time.sleep(LOOK_S)
         result = node.call("drain/status")
     print_result(result, as_json, _show_drained)
@@ -146,6 +146,8 @@ def _show_drained(result: Result) -> None:
             say(f"{_subject(row)} {_VERBS[row['state']]} {row['to']}")
     for row in result.get("staying", ()):
         say(_stays(row))
+    if result.get("unstored"):
+        say(f"{result['unstored']} once-only result(s) not yet stored by borrowers; keep this node running")
     if result.get("results"):
         say(
             f"{result['results']} result(s) not yet delivered; borrowers can fetch them only while this node is"
@@ -153,8 +155,10 @@ def _show_drained(result: Result) -> None:
         )
 
 
-def _tell_waiting(line: str) -> None:
-    sys.stderr.write(clean(f"{line}. Waiting for its task to finish.") + "\n")
+def _list_waits(result: Result) -> list[str]:
+    if not (result["working"] or result["moving"]):
+        return ["Waiting up to five minutes for borrowers to store the last once-only results."]
+    return [f"{_stays(row)}. Waiting for its task to finish." for row in result["staying"] if row["agent"]]
 
 
 def _stays(row: Result) -> str:

@@ -206,6 +206,10 @@ class Questions:
 
     def _send(self, peer: PeerId, question: _Question, now: Instant, out: Outbox) -> None:
         body = question.body
+        if isinstance(body, EffectRequest) and body.key in self.steps.unstored(run_name(peer, body.run)):
+            # The run has moved away and back. As the holder, it would be told that the outcome is unknown.
+            self._context.timers.set(("question", body.number), now + AGAIN, partial(self._send, peer, question))
+            return
         if isinstance(body, EffectRequest) and body.timeout_ms:
             body = replace(body, sent_ms=(now - question.asked) // MILLISECOND)
         if self._direct.send(peer, question.kind, body, now, out):

@@ -12,17 +12,16 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from lending.protocol.lender.roster import Covers, run_name, task_in
+from lending.protocol.lender.step_relay import StepRelay
 from lending.protocol.messages.task_messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, TaskResult
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
-from wire.types import MessageType
 
 WRITE_AFTER = seconds(0.1)  # write a result to disk if it is not acknowledged within this time
 GATHER = seconds(0.01)
@@ -52,9 +51,9 @@ class KeptResult(Struct, frozen=True, array_like=True):
 class Results:
     """Stores unacknowledged results by run name. Run names are unique across borrowers."""
 
-    def __init__(self, context: Context, direct: Direct, files: Files) -> None:
+    def __init__(self, context: Context, steps: StepRelay, files: Files) -> None:
         self._context = context
-        self._direct = direct
+        self._steps = steps
         self._files = files
         self._kept: dict[str, KeptResult] = {}
         self._sizes: Counter[tuple[PeerId, str]] = Counter()  # by borrower and pool
@@ -157,7 +156,7 @@ class Results:
         """Resend the result of the run `name`. Return False if no result is stored for it."""
         kept = self._kept.get(name)
         if kept is not None:
-            self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)
+            self._steps.send_ending(name, kept.result, now, out)
         return kept is not None
 
     def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:

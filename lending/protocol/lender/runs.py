@@ -245,9 +245,6 @@ class Runs(Service):
         """Return the number of results that borrowers have not fetched yet."""
         return len(self._results)
 
-    def has_unrecorded_effects(self) -> bool:
-        return self._questions.steps.has_unrecorded_effects()
-
     def has_result(self, peer: PeerId, run: str) -> bool:
         """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
         return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
@@ -562,7 +559,7 @@ class Runs(Service):
         """Tell the borrower that a cancelled run has stopped, so that its cleanup or the next turn need not wait."""
         if run.is_stopping and now < run.lent.ends:
             stopped = TaskResult(run.order.run, None, "cancelled", lost=True, usage=run.usage)
-            self._direct.send(run.borrower, MessageType.TASK_RESULT, stopped, now, out)
+            self._questions.steps.send_ending(run.name, stopped, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
         """Handle a notice that an agent is idle or has exited.

@@ -39,7 +39,7 @@ class LenderState:
         self.history = History(context, self.roster)
         self.metering = Metering(ledger, self.availability)
         self.keys = Keys(context)
-        self.results = Results(context, to_borrowers, files)
+        self.results = Results(context, self.questions.steps, files)
         self.conversations = Conversations(context, to_borrowers, self.roster, files)
         self.drafts = Drafts(context, self.roster, self.conversations, files)
         self.reviews = Reviews(context, to_borrowers, self.roster, self.drafts, files)

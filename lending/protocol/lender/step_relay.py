@@ -1,12 +1,13 @@
 """Relays an agent's step requests to its borrower, and resends each until it is answered.
 
 While the borrower is offline, the agent waits. The result of a once-only step cannot be computed again, so this node
-keeps resending it after the run has ended. Nothing is stored on disk: if such a result is lost, the borrower treats
-the action's outcome as unknown.
+keeps resending it after the run has ended, and reports that end only afterwards. Nothing is stored on disk: if such a
+result is lost, the borrower treats the action's outcome as unknown.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,6 +22,7 @@ from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
 from lending.protocol.messages.large_steps import PART_BYTES
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
+from lending.protocol.messages.task_messages import TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import Instruct
@@ -50,8 +52,12 @@ class _Open(NamedTuple):
         return KIB + (len(result.value) if result else 0) + (len(subtask.input) if subtask else 0)
 
     @property
+    def is_once_only_result(self) -> bool:
+        return self.request.once and self.request.result is not None
+
+    @property
     def completes_effect(self) -> bool:
-        return self.request.once and (self.request.result is not None or self.call == _OWN_CALL)
+        return self.is_once_only_result or self.call == _OWN_CALL
 
     @property
     def outlives_run(self) -> bool:
@@ -82,6 +88,7 @@ class StepRelay:
         self._left_overs = LeftOvers()
         self._windows: dict[PeerId, _Window] = {}
         self._calls: dict[str, dict[str, int]] = {}  # by run and step name: the open request about a subtask
+        self._endings: dict[str, TaskResult] = {}  # by run name: results that wait for once-only results
 
     def has(self, name: str) -> bool:
         """Return True if the run has an unanswered request."""
@@ -90,6 +97,25 @@ class StepRelay:
     def is_calling(self, name: str) -> bool:
         """Return True if the run has an unanswered request about a subtask."""
         return name in self._calls
+
+    def unstored(self, name: str) -> set[str]:
+        """Return the names of the run's once-only steps whose results the borrower has yet to store."""
+        return {entry.request.name for entry in self._open.get(name, {}).values() if entry.is_once_only_result}
+
+    def count_unstored(self) -> Counter[PeerId]:
+        """Return the number of once-only results that each borrower has yet to store."""
+        return Counter(borrower_of(name) for name in self._open for _ in self.unstored(name))
+
+    def send_ending(self, name: str, result: TaskResult, now: Instant, out: Outbox) -> None:
+        """Send a run's TASK_RESULT once its once-only results are stored.
+
+        That message frees the run's grants, so the next attempt would take their outcomes for unknown.
+        """
+        if self.unstored(name):
+            self._endings[name] = result
+        else:
+            self._endings.pop(name, None)
+            self._direct.send(borrower_of(name), MessageType.TASK_RESULT, result, now, out)
 
     def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
@@ -232,7 +258,13 @@ class StepRelay:
         if not window.sent:
             self._windows.pop(peer, None)
 
+    def _retry_ending(self, name: str, now: Instant, out: Outbox) -> None:
+        if name in self._endings:
+            self.send_ending(name, self._endings[name], now, out)
+
     def _settle(self, name: str, number: int, now: Instant) -> None:
+        if name in self._endings:
+            self._context.timers.set(("ending", name), now + 1, partial(self._retry_ending, name))
         if (window := self._windows.get(peer := borrower_of(name))) is not None:
             window.queued.pop(number, None)
             if window.sent.pop(number, 0):

@@ -24,7 +24,7 @@ from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
 from lending.protocol.migration.departures import Work
 from lending.protocol.migration.source import Move, Moves, MoveState
-from mesh.protocol.commands import ServiceOperation, Success, operation
+from mesh.protocol.commands import Failure, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct, RecordKind
@@ -44,7 +44,10 @@ MAX_CONCURRENT_CONVERSATIONS = 8
 
 @operation("drain/status")
 class GetDrain(ServiceOperation):
-    """Return the progress of a drain: the work that is moving, and the work that cannot move, with reasons."""
+    """Return the progress of a drain: the work that is moving, and the work that cannot move, with reasons.
+
+    It fails if borrowers have still not stored all once-only results five minutes after the work has left.
+    """
 
 
 class Drained(Struct, frozen=True, array_like=True):
@@ -82,7 +85,6 @@ class Draining(Service):
         self._waiters: list[int] = []
         self._earlier: set[bytes] = set()  # moves that had ended before the last `drain`
         self._deliver_by: Instant = 0
-        self._is_delivering = False
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {Drain: self._drain, GetDrain: self._show}
@@ -122,8 +124,7 @@ class Draining(Service):
     def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
         if self._availability.draining:
             self._availability.drained_until = now
-        else:
-            self._deliver_by = now + DELIVERY_WAIT
+        self._deliver_by = now + DELIVERY_WAIT
         self._availability.draining = not operation.undo
         out.notify(Reconfigured())
         out.persist(RecordKind.DRAIN, cbor.encode_struct(Drained(not operation.undo)))
@@ -136,11 +137,11 @@ class Draining(Service):
             self._waiters.append(request_id)
         self._look(now, out)
         if not operation.wait:
-            self._reply(request_id, out)
+            self._reply(request_id, now, out)
 
     def _show(self, request_id: int, operation: GetDrain, now: Instant, out: Outbox) -> None:
         self._look(now, out)
-        self._reply(request_id, out)
+        self._reply(request_id, now, out)
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Start the moves that are due. Once the drain is complete, answer the requests that wait for it."""
@@ -162,10 +163,10 @@ class Draining(Service):
                     room -= 1
         if is_busy := bool(self._lender.roster.runs or self._moving()):
             self._deliver_by = now + DELIVERY_WAIT
-        self._is_delivering = not is_busy and now < self._deliver_by and self._runs.has_unrecorded_effects()
-        if not (self._availability.draining and (is_busy or self._is_delivering)):
+        is_delivering = now < self._deliver_by and bool(self._lender.questions.steps.count_unstored())
+        if not (self._availability.draining and (is_busy or is_delivering)):
             for request_id in self._waiters:
-                self._reply(request_id, out)
+                self._reply(request_id, now, out)
             self._waiters.clear()
         self._look_later(now)
 
@@ -174,7 +175,7 @@ class Draining(Service):
         wall_ms = self._context.wall_ms(now)
         waits = [min(LOOK_AT_CLOCK, (at_ms - wall_ms) * MILLISECOND) for at_ms in changes if at_ms is not None]
         if self._attempts or self._availability.draining:
-            waits.append(LOOK_WHILE_MOVING if self._is_delivering or self._moving() else LOOK)
+            waits.append(LOOK_WHILE_MOVING if self._moving() else LOOK)
         if waits:
             self._context.timers.set("draining", now + min(waits), self._look)
 
@@ -197,7 +198,16 @@ class Draining(Service):
         coming = sum(lent.state is LentState.RESERVED for lent in self._lender.roster.leases.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
-    def _reply(self, request_id: int, out: Outbox) -> None:
+    def _reply(self, request_id: int, now: Instant, out: Outbox) -> None:
+        unstored = self._lender.questions.steps.count_unstored()
+        if unstored and self._availability.draining and now >= self._deliver_by:
+            names = ", ".join(sorted(map(self._context.name_of_peer, unstored)))
+            why = (
+                f"{unstored.total()} once-only result(s) have not been stored by {names}, and will be lost if this"
+                " node stops. Keep it running, and run `zenmesh drain --wait` again when they are online"
+            )
+            out.reply(request_id, Failure.rejected(why))
+            return
         staying: list[results.Staying] = [
             {
                 "agent": work.lent.agent.name if isinstance(work, Run) else None,
@@ -212,7 +222,8 @@ class Draining(Service):
             "draining": self._availability.draining,
             "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
             "working": len(self._lender.roster.runs),
-            "moving": 1 if self._is_delivering else self._moving(),
+            "moving": self._moving(),
+            "unstored": unstored.total(),
             "staying": staying,
             "results": self._runs.unfetched(),
         }

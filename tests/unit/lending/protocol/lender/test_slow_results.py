@@ -1,0 +1,131 @@
+"""A once-only result that is still being sent when its run moves or ends is not lost."""
+
+import pytest
+
+from lending.protocol.commands.task_commands import Drain, TaskStop
+from lending.protocol.effects.agent_io import EffectAsked, RunEnded, StepAsked, StepResult
+from lending.protocol.messages.task_messages import EffectAnswer
+from lending.protocol.migration.draining import GetDrain
+from tests.support.backed import backed, take_over
+from tests.support.borrower import refused
+from tests.support.lenders import ask, pool, shown, submit, tell, unbundled
+from wire import cbor
+from wire.time import SECOND
+from wire.types import MessageType
+
+pytestmark = pytest.mark.long
+
+
+class SlowResult:
+    """A task at beta, while the result of its step `pay` is delayed. Gamma could also run it."""
+
+    def __init__(self, **fields):
+        sim, self.agents = backed(beta=(pool(),), gamma=(pool(cost_milli=1),))
+        self.sim, self.delayed, self.answers = sim, {MessageType.STEP}, []
+        self.agents.takes = 1000 * SECOND
+        self.task = submit(sim, key="order-1", **fields)
+        self.run = self.agents.runs[0].order.run
+        tell(sim, "beta", EffectAsked(run=self.run, key="pay"))
+        sim.world.run(SECOND)
+        sim.world.tamper = self._tamper
+        tell(sim, "beta", StepAsked(run=self.run, call=1, name="pay", once=True, result=StepResult(b"1")))
+
+    def _tamper(self, host, peer, effect):
+        messages = unbundled(effect.message)
+        for kind, body in messages:
+            if kind == MessageType.EFFECT_ANSWER:
+                self.answers.append(cbor.decode_as(body, EffectAnswer).before)
+        return None if self.delayed & dict(messages).keys() else effect.message
+
+    def hosts(self):
+        return [one.host for one in self.agents.runs]
+
+    def move(self):
+        ask(self.sim, "beta", Drain())
+        self.sim.world.run(5 * SECOND)
+        assert self.hosts() == ["beta", "gamma"]
+        return self
+
+    def deliver(self):
+        self.delayed.clear()
+        self.sim.world.run(6 * SECOND)
+
+    def poll(self, polls=True):
+        run = self.agents.runs[-1]
+        tell(self.sim, run.host, EffectAsked(run=run.order.run, key="pay", polls=polls))
+        self.sim.world.run(SECOND)
+
+    def unstored(self):
+        return ask(self.sim, "beta", GetDrain())["unstored"]
+
+
+@pytest.mark.parametrize("has_takeover", [False, True])
+def test_moved_task_waits_for_the_result_instead_of_an_unknown_outcome(has_takeover):
+    task = SlowResult().move()
+    if has_takeover:
+        take_over(task.sim)
+        task.sim.world.run(5 * SECOND)
+    for _ in range(3):
+        task.poll()
+    task.deliver()
+    task.poll()
+    assert task.answers == ["running", "running", "running", "done"]
+
+
+@pytest.mark.parametrize("polls", [False, True])
+def test_task_that_moves_back_waits_for_its_own_result(polls):
+    task = SlowResult().move()
+    ask(task.sim, "beta", Drain(undo=True))
+    task.sim.world.run(5 * SECOND)
+    ask(task.sim, "gamma", Drain())
+    task.sim.world.run(5 * SECOND)
+    assert task.hosts() == ["beta", "gamma", "beta"]
+    task.poll(polls)
+    task.deliver()
+    assert task.answers == ["done"]
+
+
+def test_failed_attempt_is_retried_after_its_result_is_stored():
+    task = SlowResult(retries=1)
+    tell(task.sim, "beta", RunEnded(run=task.run, error="another step raised"))
+    task.sim.world.run(60 * SECOND)
+    assert task.hosts() == ["beta"]
+    task.deliver()
+    task.poll()
+    assert (len(task.hosts()), task.answers) == (2, ["done"])
+
+
+def test_task_that_is_abandoned_and_submitted_again_waits_for_the_result():
+    task = SlowResult()
+    task.delayed |= {MessageType.TASK_CANCEL, MessageType.LEASE_RELEASE}
+    ask(task.sim, "alpha", TaskStop(task=task.task["id"], abandon=True))
+    task.sim.world.run(2 * SECOND)
+    assert shown(task.sim, task.task)["state"] == "CANCELLED"
+    submit(task.sim, key="order-1", swarm="gamma")
+    assert task.hosts() == ["beta", "gamma"]
+    task.poll()
+    tell(task.sim, "beta", RunEnded(run=task.run, error="cancelled"))
+    for _ in range(30):
+        task.poll()
+    task.deliver()
+    task.poll()
+    assert task.answers == [*["running"] * 31, "done"]
+
+
+def test_drain_counts_the_result_until_it_is_stored():
+    task = SlowResult().move()
+    assert task.unstored() == 1
+    task.deliver()
+    assert task.unstored() == 0
+
+
+@pytest.mark.parametrize("is_online", [True, False])
+def test_drain_fails_if_the_result_is_not_stored_within_five_minutes(is_online):
+    task = SlowResult().move()
+    if not is_online:
+        task.sim.world.crash(task.sim["alpha"])
+    task.sim.world.run(280 * SECOND)
+    assert task.unstored() == 1
+    task.sim.world.run(30 * SECOND)
+    assert "1 once-only result(s) have not been stored by alpha" in refused(task.sim, "beta", GetDrain()).message
+    assert ask(task.sim, "beta", Drain())["unstored"] == 1
