@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import shutil
 import sys
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import acp
 import pytest
 
-from tests.support import small_acp_agent
+from tests.support import editors, small_acp_agent
 from tests.support.coding import git, last_task, repository, typed
 from tests.support.editors import Screen, editor, image, link, say, words
 from tests.support.processes import Federation
@@ -26,7 +28,7 @@ def in_asyncio(test):
     """Run an async test in asyncio, which the ACP library needs. pytest would run it in trio."""
 
     def run(**fixtures):
-        asyncio.run(test(**fixtures))
+        (fixtures["shared"].runner if "shared" in fixtures else asyncio).run(test(**fixtures))
 
     functools.update_wrapper(run, test)
     return run
@@ -39,6 +41,51 @@ def node(tmp_path_factory):
         typed(alice, "lend", "small", "--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)
         bob.wait_until(lambda _: bob.call("agents")["offers"], "alice's offer")
         yield bob
+
+
+class SharedEditor:
+    """One `zenmesh acp` for many tests, because it takes seconds to start. Each session keeps its test's screen."""
+
+    def __init__(self, runner, config):
+        self.runner, self.config, self.screens = runner, config, {}
+        self.agent = self.screen = None
+
+    @asynccontextmanager
+    async def showing(self, screen, *, forms=False):
+        self.screen = screen
+        able = {"fs": {"readTextFile": True, "writeTextFile": True}, "terminal": True}
+        able = acp.schema.ClientCapabilities(**able, elicitation={"form": {}} if forms else None)
+        async with asyncio.timeout(editors.PATIENCE_S):
+            await self.agent.initialize(protocol_version=1, client_capabilities=able)
+            yield self.agent
+
+    async def session_update(self, session_id, **fields):
+        await self.screens.setdefault(session_id, self.screen).session_update(session_id, **fields)
+
+    async def request_permission(self, session_id, **fields):
+        return await self.screens.setdefault(session_id, self.screen).request_permission(session_id, **fields)
+
+    async def create_elicitation(self, **fields):
+        return await self.screen.create_elicitation(**fields)
+
+
+@pytest.fixture(scope="module")
+def shared(node, tmp_path_factory):
+    with asyncio.Runner() as runner:
+        shared, stack = SharedEditor(runner, tmp_path_factory.mktemp("config")), AsyncExitStack()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("XDG_CONFIG_HOME", str(shared.config))
+            patch.setattr(editors, "PATIENCE_S", None)  # each test has its own timeout
+            shared.agent = runner.run(stack.enter_async_context(editor(shared, node.directory)))
+        yield shared
+        runner.run(asyncio.wait_for(stack.aclose(), editors.PATIENCE_S))
+
+
+@pytest.fixture
+def own_files(shared):
+    """The directory of the user's settings, for the shared editor."""
+    yield (directory := shared.config / "zenmesh")
+    shutil.rmtree(directory)
 
 
 @pytest.fixture
@@ -63,9 +110,9 @@ async def new_session(agent, directory):
 
 
 @in_asyncio
-async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop):
+async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop, shared):
     cart, screen = shop / "cart.py", Screen()
-    async with editor(screen, bob.directory) as agent:
+    async with shared.showing(screen) as agent:
         session = await new_session(agent, shop)
         assert (
             await say(agent, session, f"{FIX}; rm unused.py; printf '\\0' > logo; ln -s cart.py link") == "end_turn"
@@ -102,8 +149,8 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
 
 
 @in_asyncio
-async def test_a_turn_is_rewound_and_the_rest_is_committed_with_an_edited_draft(bob, shop):
-    async with editor(screen := Screen(), bob.directory, forms=True) as agent:
+async def test_a_turn_is_rewound_and_the_rest_is_committed_with_an_edited_draft(bob, shop, shared):
+    async with shared.showing(screen := Screen(), forms=True) as agent:
         session = await new_session(agent, shop)
         for line in ("$ touch first", "/rewind 1", FIX, "$ touch extra", "/rewind 1"):
             await say(agent, session, line)
@@ -149,8 +196,8 @@ async def test_a_session_is_cancelled_listed_and_loaded_and_outlives_its_editor(
 
 
 @in_asyncio
-async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, shop):
-    async with editor(screen := Screen(), bob.directory) as agent:
+async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, shop, shared):
+    async with shared.showing(screen := Screen()) as agent:
         session = await new_session(agent, shop)
         turn = asyncio.create_task(say(agent, session, "Look, and wait"))
         await screen.until(lambda: "waiting" in screen.text())
@@ -164,9 +211,9 @@ async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, s
 
 
 @in_asyncio
-async def test_turn_supports_steering_questions_attachments_and_model_choice(bob, shop):
+async def test_turn_supports_steering_questions_attachments_and_model_choice(bob, shop, shared):
     (shop / ".env").write_text("KEY=attached\n")
-    async with editor(screen := Screen("Send", "Blue"), bob.directory) as agent:
+    async with shared.showing(screen := Screen("Send", "Blue")) as agent:
         session = await new_session(agent, shop)
         steering = {"sessionId": session, "prompt": [{"type": "text", "text": "Not like that, wait"}]}
         if_idle = {"_meta": {"steering": {"idleBehavior": "promptRequired"}}}
@@ -191,9 +238,9 @@ async def test_turn_supports_steering_questions_attachments_and_model_choice(bob
 
 
 @in_asyncio
-async def test_a_plan_is_rejected_and_approved_in_a_form(bob, shop):
+async def test_a_plan_is_rejected_and_approved_in_a_form(bob, shop, shared):
     screen = Screen({"decision": "reject", "comment": "Think again."}, {"decision": "reject"})
-    async with editor(screen, bob.directory, forms=True) as agent:
+    async with shared.showing(screen, forms=True) as agent:
         session = await new_session(agent, shop)
         await agent.set_session_mode(session_id=session, mode_id="plan")
         await say(agent, session, FIX)
@@ -206,9 +253,9 @@ async def test_a_plan_is_rejected_and_approved_in_a_form(bob, shop):
 
 
 @in_asyncio
-async def test_the_mode_follows_the_repository_the_user_and_turns_from_elsewhere(bob, shop):
+async def test_the_mode_follows_the_repository_the_user_and_turns_from_elsewhere(bob, shop, shared):
     (shop / ".plan").touch()
-    async with editor(screen := Screen(), bob.directory) as agent:
+    async with shared.showing(screen := Screen()) as agent:
         session = await new_session(agent, shop)
         await say(agent, session, FIX)
         assert (screen.text().count("# Plan"), screen.of("current_mode_update")[0]["currentModeId"]) == (1, "plan")
@@ -245,21 +292,21 @@ async def test_errors_explain_what_blocks_a_session(bob, shop, tmp_path):
     assert "must be started by an editor" in typed(bob, "acp", check=False).err
 
 
-@pytest.mark.parametrize(("options", "sent"), [((), True), (("--no-settings",), False)])
 @in_asyncio
-async def test_personal_files_are_sent_unless_settings_are_ignored(bob, shop, tmp_path, monkeypatch, options, sent):
+async def test_personal_files_are_sent_unless_settings_are_ignored(bob, shop, shared, own_files, monkeypatch):
     own = {"settings.toml": '[personal]\ninstructions = "me.md"\n', "me.md": "Call me Captain Okapi.\n"}
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(repository(tmp_path / "config" / "zenmesh", own).parent))
-    async with editor(screen := Screen(), bob.directory, *options) as agent:
-        await say(agent, await new_session(agent, shop), "$ cat ~/.agents/AGENTS.md >> ~/history")
-    assert ("Captain Okapi" in screen.text()) is sent
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(repository(own_files, own).parent))
+    sent, ignored = Screen(), Screen()
+    for connection in shared.showing(sent), editor(ignored, bob.directory, "--no-settings"):
+        async with connection as agent:
+            await say(agent, await new_session(agent, shop), "$ cat ~/.agents/AGENTS.md >> ~/history")
+    assert ["Captain Okapi" in screen.text() for screen in (sent, ignored)] == [True, False]
 
 
 @in_asyncio
-async def test_personal_files_warning_is_shown_once(bob, shop, tmp_path, monkeypatch):
-    own = {"settings.toml": '[personal]\ninstructions = "gone.md"\n'}
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(repository(tmp_path / "config" / "zenmesh", own).parent))
-    async with editor(screen := Screen(), bob.directory) as agent:
+async def test_personal_files_warning_is_shown_once(bob, shop, shared, own_files):
+    repository(own_files, {"settings.toml": '[personal]\ninstructions = "gone.md"\n'})
+    async with shared.showing(screen := Screen()) as agent:
         session = await new_session(agent, shop)
         for words in ("one", "two"):
             await say(agent, session, words)
@@ -268,8 +315,8 @@ async def test_personal_files_warning_is_shown_once(bob, shop, tmp_path, monkeyp
 
 @pytest.mark.long
 @in_asyncio
-async def test_block_applies_to_a_session_that_already_chose_the_lender(bob, shop):
-    async with editor(Screen(), bob.directory) as agent:
+async def test_block_applies_to_a_session_that_already_chose_the_lender(bob, shop, shared):
+    async with shared.showing(Screen()) as agent:
         session = await new_session(agent, shop)
         await agent.set_config_option(config_id="lender", session_id=session, value="small@alice")
         before = bob.call("task/list")["tasks"]
