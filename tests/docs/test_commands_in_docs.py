@@ -17,10 +17,14 @@ from typer.main import get_command
 from chaos.live.netns import Lan
 from frontends.cli.main import build
 from tests.support.documents import Command, Document, documents
-from tests.support.typist import Typist
+from tests.support.typist import ELLIPSIS, Typist
 
 # Pages whose commands other tests also run. If you add a command to one of them, check that this is still true.
 COVERED = {
+    "README.md": pytest.mark.covered_by(
+        "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
+        "tests/docs/test_commands_in_docs.py::test_the_readme_runs_only_the_first_scenario_of_the_chaos_guide",
+    ),
     # docs/coding/best-of.md applies a checked result.
     "docs/coding/checks.md": pytest.mark.covered_by(
         "tests/docs/test_commands_in_docs.py::test_commands_in_a_document_run_successfully",
@@ -94,6 +98,15 @@ def test_no_example_lends_an_agent_that_reaches_the_readers_files(document: Docu
 
 def test_the_documents_have_commands() -> None:
     assert {"README.md", "docs/operating/recovery.md", *COVERED} <= {parameter.id for parameter in FOLLOWED}
+
+
+def test_the_readme_runs_only_the_first_scenario_of_the_chaos_guide() -> None:
+    """The guide's test therefore checks the README's command and output too."""
+    commands = {document.name: document.commands() for document in documents()}
+    (short,) = commands["README.md"]
+    (full,) = (one for one in commands["docs/internals/chaos.md"] if one.text.startswith(f"{short.text} --trace "))
+    assert short.output == (full.output[0], ELLIPSIS, full.output[-1])
+    assert "docs/internals/chaos.md" not in COVERED
 
 
 @pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
