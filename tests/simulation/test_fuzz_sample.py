@@ -12,10 +12,14 @@ COVERED = pytest.mark.covered_by(
     "tests/simulation/test_fuzz_sample.py::test_a_sample_of_seeds_breaks_no_invariant",
     "tests/simulation/test_named_scenarios.py::test_a_named_scenario_breaks_no_invariant_and_settles",
 )
+LATE_REVIEW = pytest.mark.covered_by(
+    "tests/unit/lending/protocol/coding/test_change_request_trust.py"
+    "::test_owner_cannot_add_a_review_to_a_task_that_finished_without_a_change",
+)
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
 SAMPLE = [(4, 4, True), (3, 2, False)]
 SAMPLE += [pytest.param(5, 101, None, marks=COVERED), pytest.param(10, 1, True, marks=COVERED)]
-SAMPLE += [(7, 10571175, True)]  # a lying owner reports a review for a task that finished without a change
+SAMPLE += [pytest.param(7, 10571175, True, marks=[COVERED, LATE_REVIEW])]
 WEEKLY_SEEDS = 100  # per case; all cases together take about two hours of CPU time
 
 

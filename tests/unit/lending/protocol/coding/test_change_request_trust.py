@@ -109,6 +109,17 @@ def test_owner_can_neither_swap_a_diff_nor_add_events_without_end():
     assert [one["state"] for one in events if one["kind"] == "review"] == ["waiting", "sent_back", "waiting"]
 
 
+def test_owner_cannot_add_a_review_to_a_task_that_finished_without_a_change():
+    scene = Scene()
+    scene.agents.workspaces["beta"].reverts = True
+    task = scene.request("Change nothing.", conversation="other")
+    review = bytes(16)
+    reported = ReportedReview(ReviewDecision(review, task, ReviewState.WAITING), Proposal(review, 0, 1, 1, 0, "+x"))
+    says(scene.sim, "beta", MessageType.REQUEST_REPORT, RequestReport(task, 100, review=reported))
+    shown = show(scene.sim, {"id": task})
+    assert (shown["state"], shown["review"]) == ("DONE", None)
+
+
 def test_decision_stays_in_the_inbox_if_it_arrives_during_a_turn():
     turn = Turn(request_changes=("api",))
     request = turn.request()["task"]
