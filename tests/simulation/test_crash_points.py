@@ -20,11 +20,13 @@ from chaos.simulator.rules import Rules
 from chaos.simulator.runner import run
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit
+from tests.support.cases import in_soak
 from tests.support.write_ahead import ROWS
 from wire.rng import Rng
 
 HOSTS = ("s1", "s2", "s3", "s4")
-GROUPS = [tuple(ROWS)[first::3] for first in range(3)]  # the rows that share a run
+# The rows that share a run. With fewer of them, the power fails at other records of the same kinds.
+GROUPS = [tuple(ROWS), *in_soak(*(tuple(ROWS)[first::3] for first in range(3)))]
 
 
 class Moment(StrEnum):
