@@ -24,6 +24,8 @@ from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.node.dispatch import Dispatch
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.quorum_contact import QuorumContact
+from tests.support import images
+from tests.support.small_world import NoTrace
 from wire.types import Channel, MessageType
 
 PROPOSAL = Propose(
@@ -31,9 +33,11 @@ PROPOSAL = Propose(
 )
 
 
+@images.cached
 def at_rest(swarms: int = 14, **settings: Any) -> tuple[World, list[Host]]:
     """Start a governed world, and run it for ten seconds. Return it, and its hosts in ring order (by peer id)."""
     world = World(Scenario(seed=1, swarms=swarms, govern=True, **settings))
+    world.trace = NoTrace()
     for host in world.hosts.values():
         world.start(host)
     world.run(10 * SECOND)

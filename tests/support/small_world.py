@@ -35,7 +35,7 @@ from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import Channel
 
-__all__ = ["WALL_START_MS", "Host", "World"]
+__all__ = ["WALL_START_MS", "Host", "NoTrace", "World"]
 
 
 class Host(chaos.simulator.host.Host):
@@ -163,7 +163,7 @@ class Process(chaos.simulator.process.Process):
             self.feed(PeerUp(peer=peer, address=link.beyond[host.name].address, inbound=False))
 
 
-class _NoTrace(chaos.simulator.trace.Trace):
+class NoTrace(chaos.simulator.trace.Trace):
     """A trace that records nothing. This saves time, and the real trace's running hash cannot be put in an image."""
 
     def __init__(self) -> None:
@@ -172,7 +172,7 @@ class _NoTrace(chaos.simulator.trace.Trace):
     def note(self, *values: object) -> None:
         pass
 
-    content = note
+    annotate = content = note
 
 
 class World(chaos.simulator.world.World):
@@ -182,7 +182,7 @@ class World(chaos.simulator.world.World):
 
     def __init__(self, seed: int = 1) -> None:
         super().__init__(Scenario(seed=seed, swarms=1))
-        self.now, self.trace = SECOND, _NoTrace()
+        self.now, self.trace = SECOND, NoTrace()
         self.tamper: Callable[[Host, PeerId, Send], bytes | None] | None = None  # may return None to drop a message
         self.instruct: Callable[[Host, msgspec.Struct], None] = lambda host, order: None
 
