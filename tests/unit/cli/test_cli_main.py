@@ -44,6 +44,16 @@ def test_every_command_has_help_json_and_a_schema(path: str) -> None:
     assert not re.search(r"x[<>]=|\[(default|required)", ran.out)
     assert schema(path.replace(" ", "-"))["title"].startswith(f"zenmesh {path}")
 
+    # Each option is listed once, and many options are listed in groups.
+    parser = get_command(build([path]))
+    for name in path.split():
+        parser = parser.commands[name]
+    options = [one for one in parser.params if one.param_type_name == "option" and not one.hidden]
+    lists = ran.out.partition("ptions:\n")[2]
+    shown = re.findall(r"^  (?:-\w, )?(--[\w-]+)", lists, re.MULTILINE)
+    assert sorted(shown) == sorted(["--help", *(one.opts[0] for one in options)])
+    assert len(options) <= 16 or path in OPTION_GROUPS, "add a row to frontends/cli/option_groups.py"
+
 
 @pytest.mark.parametrize("path", ["", *GROUPS])
 def test_command_list_has_a_full_sentence_for_each_command(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,19 +80,6 @@ def test_top_level_help_lists_few_commands_and_points_to_the_rest() -> None:
 def test_help_for_help_shows_the_top_level_help() -> None:
     ran = command("help", "help")
     assert (ran.code, ran.out) == (0, command("--help").out)
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("path", COMMANDS)
-def test_help_lists_each_option_once_and_many_options_in_groups(path: str) -> None:
-    parser = get_command(build([path]))
-    for name in path.split():
-        parser = parser.commands[name]
-    options = [one for one in parser.params if one.param_type_name == "option" and not one.hidden]
-    lists = command(*path.split(), "--help").out.partition("ptions:\n")[2]
-    shown = re.findall(r"^  (?:-\w, )?(--[\w-]+)", lists, re.MULTILINE)
-    assert sorted(shown) == sorted(["--help", *(one.opts[0] for one in options)])
-    assert len(options) <= 16 or path in OPTION_GROUPS, "add a row to frontends/cli/option_groups.py"
 
 
 @pytest.mark.parametrize(

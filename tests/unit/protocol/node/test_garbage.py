@@ -39,20 +39,18 @@ def still_works(sim: SimFederation) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("kind", list(MessageType), ids=lambda kind: kind.name)
-@pytest.mark.parametrize("sender", ["stranger", "beta"])
-def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageType, sender: str) -> None:
+def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageType) -> None:
     sim = sim_with_stranger()
-    peer = STRANGER if sender == "stranger" else sim["beta"].peer
-    for channel in (Channel.MESH, Channel.PRIORITY, Channel.SYNC, Channel.JOIN):
-        for payload in PAYLOADS:
-            event = MessageReceived(peer=peer, channel=channel, message=pack_message(kind, payload))
-            sim.world.deliver(sim["alpha"], event)
     topic = state_topic(sim.node("alpha").context.federation)
-    for payload in PAYLOADS:
-        message = pack_message(kind, payload)
-        with suppress(RemoteError):
-            sim.node("alpha").check_gossip(peer, topic, message)
-        sim.world.deliver(sim["alpha"], GossipReceived(forwarder=peer, topic=topic, message=message))
+    messages = [pack_message(kind, payload) for payload in PAYLOADS]
+    for peer in (STRANGER, sim["beta"].peer):
+        for channel in (Channel.MESH, Channel.PRIORITY, Channel.SYNC, Channel.JOIN):
+            for message in messages:
+                sim.world.deliver(sim["alpha"], MessageReceived(peer=peer, channel=channel, message=message))
+        for message in messages:
+            with suppress(RemoteError):
+                sim.node("alpha").check_gossip(peer, topic, message)
+            sim.world.deliver(sim["alpha"], GossipReceived(forwarder=peer, topic=topic, message=message))
     still_works(sim)
 
 
