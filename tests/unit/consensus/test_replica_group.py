@@ -108,13 +108,16 @@ def test_a_twin_that_proposes_two_blocks_is_convicted_by_evidence() -> None:
     assert evidence.convicted(proof.first, proof.second, group.federation, keys.verify) == queen(lead).public
 
 
+BASIC = (0, 1, 5, 6, 7)  # three and four replicas, and each larger group with a twin
 FURTHER_SEED = pytest.mark.covered_by(
     "tests/unit/consensus/test_replica_group.py::test_replicas_agree_despite_loss_crashes_partitions_and_twins"
 )
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=FURTHER_SEED) for seed in range(8, STORIES))])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=[FURTHER_SEED] * (seed not in BASIC)) for seed in range(STORIES)]
+)
 def test_replicas_agree_despite_loss_crashes_partitions_and_twins(seed: int) -> None:
     """The replicas never disagree, and all decide once the faults end."""
     rng = Rng(seed)

@@ -91,7 +91,7 @@ class Counters:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 4))])
+@pytest.mark.parametrize("seed", [0, *in_soak(*range(1, 4))])
 def test_concurrent_additions_by_four_swarms_are_all_counted(seed: int) -> None:
     """The network is partitioned and nodes are killed while they count."""
     sim = formed(*NAMES, seed=seed)

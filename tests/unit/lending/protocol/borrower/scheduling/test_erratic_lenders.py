@@ -50,7 +50,7 @@ def nonsense(sim: SimFederation, rng: random.Random, order: TaskOrder) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.soak] * (seed > 1)) for seed in range(60)])
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.soak] * (seed > 0)) for seed in range(60)])
 def test_every_task_ends_once(seed: int) -> None:
     rng = random.Random(seed)
     sim, agents = sim_of(dict.fromkeys(LENDERS, (pool(count=2, mode=Mode.LINES),)))
