@@ -541,7 +541,7 @@ class ReceivedOffers:
         if stated and all(self.denies(peer, want.type) for peer in candidates):
             return f"no agent of type {want.type} is available now: {'; '.join(stated)}"
         if not candidates:
-            return f"the task's possible lenders are draining and not accepting new tasks: {self._names(matching)}"
+            return f"the task's possible lenders of {want.type} agents are draining: {self._names(matching)}"
         total = sum(offer.total for offer in candidates.values())
         why = [f"no agent of type {want.type} is free: all are busy or have not started ({total} in total)", *stated]
         if assigned := {peer: offer.assigned for peer, offer in candidates.items() if offer.assigned}:
