@@ -7,6 +7,7 @@ lease ends earlier. Nothing is stored on disk, because agents do not outlive the
 
 from __future__ import annotations
 
+from collections.abc import KeysView
 from functools import partial
 from typing import NamedTuple
 
@@ -43,9 +44,9 @@ class HeldGrants:
         """Return True if the run's agent may be performing an effect."""
         return name in self._held
 
-    def is_any_held(self) -> bool:
-        """Return True if any agent may be performing an effect."""
-        return bool(self._held)
+    def holders(self) -> KeysView[str]:
+        """Return the names of the runs whose agents may be performing an effect."""
+        return self._held.keys()
 
     def last_done(self, name: str) -> str | None:
         """Return the key of the run's latest effect that was reported as done, if there is one."""

@@ -484,8 +484,10 @@ class Lending(Service):
         self._roster.close(lent, LentState.ENDED, str(why), out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
-        # If the run is still stopping, its result will report the end of the lease instead.
-        if why and (run is None or run.name not in self._roster.stopping):
+        # This message must not overtake a result, or the borrower would restart the task. The result of a run that is
+        # still stopping, or the answer to the next renewal, reports the end of the lease instead.
+        is_stopping = run is not None and run.name in self._roster.stopping
+        if why and not (is_stopping or self._runs.is_holding_results(lent.borrower)):
             state = LeaseState(lease=lent.lease.id, alive=False, reason=str(why))
             self._direct.send(lent.borrower, MessageType.LEASE_STATE, state, now, out)
 

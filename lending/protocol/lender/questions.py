@@ -102,7 +102,7 @@ class Questions:
         """Return True if an effect is running, or a reachable borrower is about to grant or record one."""
         is_asking = any(self._direct.reaches(borrower_of(name)) for name, _ in self._effect_requests())
         is_recording = now < self._recording_until or self.steps.has_unrecorded_effects()
-        return is_asking or self.grants.is_any_held() or is_recording
+        return is_asking or bool(self.grants.holders()) or is_recording
 
     def _effect_requests(self) -> list[tuple[str, int]]:
         """Return the run name and the number of each unanswered effect request."""

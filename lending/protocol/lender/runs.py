@@ -245,6 +245,15 @@ class Runs(Service):
         """Return the number of results that borrowers have not fetched yet."""
         return len(self._results)
 
+    def count_working(self) -> int:
+        """Return the number of runs in progress, including stopped ones that are still performing an effect."""
+        return len(self._roster.runs.keys() | self._grants.holders())
+
+    def is_holding_results(self, peer: PeerId) -> bool:
+        """Return True if a result for this borrower, or for an earlier queen of its swarm, cannot be sent yet."""
+        nodes = self._context.speaks_for(self._context.successor_of(peer))
+        return any(map(self._questions.steps.has_endings, {peer, *nodes}))
+
     def has_result(self, peer: PeerId, run: str) -> bool:
         """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
         return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping

@@ -161,7 +161,7 @@ class Draining(Service):
                 if not attempts.obstacle:
                     self._start(work, attempts, now, out)
                     room -= 1
-        if is_busy := bool(self._lender.roster.runs or self._moving()):
+        if is_busy := bool(self._runs.count_working() or self._moving()):
             self._deliver_by = now + DELIVERY_WAIT
         is_delivering = now < self._deliver_by and bool(self._lender.questions.steps.count_unstored())
         if not (self._availability.draining and (is_busy or is_delivering)):
@@ -204,7 +204,7 @@ class Draining(Service):
             names = ", ".join(sorted(map(self._context.name_of_peer, unstored)))
             why = (
                 f"{unstored.total()} once-only result(s) have not been stored by {names}, and will be lost if this"
-                " node stops. Keep it running, and run `zenmesh drain --wait` again when they are online"
+                " node stops. Check that they are online, and run `zenmesh drain --wait` again"
             )
             out.reply(request_id, Failure.rejected(why))
             return
@@ -221,7 +221,7 @@ class Draining(Service):
         result: results.Drain = {
             "draining": self._availability.draining,
             "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
-            "working": len(self._lender.roster.runs),
+            "working": self._runs.count_working(),
             "moving": self._moving(),
             "unstored": unstored.total(),
             "staying": staying,

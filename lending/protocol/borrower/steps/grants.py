@@ -4,7 +4,8 @@ The run that may perform an effect is its *holder*. Even after the borrower has 
 still be performing the action. A retry therefore becomes the holder only in one of these cases:
 
 - The holder's lender has released the grant, or has reported the end of the run.
-- The grant's timeout has expired. By that time, the holder's lender has killed the agent.
+- The grant's timeout has expired, so the holder's lender has killed the agent, and that lender is unreachable. A
+  reachable lender reports the end itself, after it has delivered the result of an action that finished in time.
 
 Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
 are kept only in memory, so a restart or a takeover resets them and prolongs the wait.
@@ -34,7 +35,7 @@ from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded
 
-MAX_WAIT = seconds(300)  # for a holder without a timeout
+MAX_WAIT = seconds(300)  # for a holder without a timeout, or past it
 KILL_MARGIN = seconds(5)  # for a lender to kill its agent after a timeout
 STOP_MARGIN = seconds(15)  # for an agent to shut down, if this node has not seen its lender confirm that
 MAX_PAUSE = seconds(5)  # a longer gap between two requests does not count as waiting: this node may have slept
@@ -47,8 +48,9 @@ class _Watch:
     """Timing data for one effect grant: the holder's deadline, and how long other runs have waited."""
 
     holder: Holder
-    free_at: Instant | None  # when the holder is certain to have stopped
     asked_at: Instant  # the last request
+    expires_at: Instant | None  # with a timeout: when the holder is certain to have stopped
+    free_at: Instant | None = None  # the same, according to its lender's report
     waited: int = 0  # how long other runs have waited for the holder
 
     def free_by(self, at: Instant) -> None:
@@ -135,7 +137,10 @@ class Grants:
     def _may_take_over(self, effect: Effect, asking: Holder, now: Instant) -> bool:
         watch = self._watch(effect, now)
         is_holder = (watch.holder.run, watch.holder.lender) == (asking.run, asking.lender)
-        return is_holder or watch.holder.released or (watch.free_at is not None and now >= watch.free_at)
+        if is_holder or watch.holder.released or (watch.free_at is not None and now >= watch.free_at):
+            return True
+        has_expired = watch.expires_at is not None and now >= watch.expires_at
+        return has_expired and not self._direct.reaches(PeerId(watch.holder.lender))
 
     def _wait(self, effect: Effect, now: Instant, out: Outbox) -> Before:
         """Ask the holder's lender whether the run that holds the grant is still active.
@@ -148,7 +153,8 @@ class Grants:
         if watch.holder.lender:  # a lender answers with a result unless it still has the run
             renewal = LeaseRenew(_NO_LEASE, watch.holder.run)
             self._direct.send(PeerId(watch.holder.lender), MessageType.LEASE_RENEW, renewal, now, out)
-        return Before.UNCONFIRMED if watch.free_at is None and watch.waited >= MAX_WAIT else Before.RUNNING
+        has_deadline = watch.free_at is not None or now < (watch.expires_at or 0)
+        return Before.RUNNING if has_deadline or watch.waited < MAX_WAIT else Before.UNCONFIRMED
 
     def _watch(self, effect: Effect, now: Instant) -> _Watch:
         """Return the timing record for the effect's grant, creating one that starts now if necessary."""
@@ -157,9 +163,8 @@ class Grants:
         holder = effect.holder or implied_holder(effect, task)
         attempt = None if task is None else task.attempt_of(holder.run)
         if watch is None or watch.holder != holder:
-            watch = self._watches[key] = _Watch(holder, None, now)
-            if holder.timeout_ms:
-                watch.free_by(now + _longest_hold(holder.timeout_ms))
+            expires_at = now + _longest_hold(holder.timeout_ms) if holder.timeout_ms else None
+            watch = self._watches[key] = _Watch(holder, now, expires_at)
             if len(self._watches) > MAX_WATCHED:
                 del self._watches[next(iter(self._watches))]
         if attempt is not None and attempt.answered and attempt.lender == holder.lender:

@@ -3,7 +3,7 @@
 import pytest
 
 from lending.protocol.commands.task_commands import Drain, TaskStop
-from lending.protocol.effects.agent_io import EffectAsked, RunEnded, StepAsked, StepResult
+from lending.protocol.effects.agent_io import EffectAsked, PoolsChanged, RunEnded, StepAsked, StepResult
 from lending.protocol.messages.task_messages import EffectAnswer
 from lending.protocol.migration.draining import GetDrain
 from tests.support.backed import backed, take_over
@@ -19,13 +19,13 @@ pytestmark = pytest.mark.long
 class SlowResult:
     """A task at beta, while the result of its step `pay` is delayed. Gamma could also run it."""
 
-    def __init__(self, **fields):
+    def __init__(self, timeout_ms=0, **fields):
         sim, self.agents = backed(beta=(pool(),), gamma=(pool(cost_milli=1),))
         self.sim, self.delayed, self.answers = sim, {MessageType.STEP}, []
         self.agents.takes = 1000 * SECOND
         self.task = submit(sim, key="order-1", **fields)
         self.run = self.agents.runs[0].order.run
-        tell(sim, "beta", EffectAsked(run=self.run, key="pay"))
+        tell(sim, "beta", EffectAsked(run=self.run, key="pay", timeout_ms=timeout_ms))
         sim.world.run(SECOND)
         sim.world.tamper = self._tamper
         tell(sim, "beta", StepAsked(run=self.run, call=1, name="pay", once=True, result=StepResult(b"1")))
@@ -72,6 +72,26 @@ def test_moved_task_waits_for_the_result_instead_of_an_unknown_outcome(has_takeo
     assert task.answers == ["running", "running", "running", "done"]
 
 
+def test_timeout_of_an_action_does_not_limit_the_delivery_of_its_result():
+    task = SlowResult(timeout_ms=5000).move()
+    for _ in range(40):
+        task.poll()
+    task.deliver()
+    task.poll()
+    assert task.answers == [*["running"] * 40, "done"]
+
+
+@pytest.mark.parametrize("timeout_ms", [0, 5000])
+def test_result_is_stored_after_the_next_attempt_has_stopped_waiting(timeout_ms):
+    task = SlowResult(timeout_ms).move()
+    for _ in range(62):
+        task.poll()
+        task.sim.world.run(4 * SECOND)
+    task.deliver()
+    task.poll()
+    assert list(dict.fromkeys(task.answers)) == ["running", "unconfirmed", "done"]
+
+
 @pytest.mark.parametrize("polls", [False, True])
 def test_task_that_moves_back_waits_for_its_own_result(polls):
     task = SlowResult().move()
@@ -95,6 +115,15 @@ def test_failed_attempt_is_retried_after_its_result_is_stored():
     assert (len(task.hosts()), task.answers) == (2, ["done"])
 
 
+def test_failed_task_does_not_run_again_if_its_lease_ends_before_the_result_is_stored():
+    task = SlowResult(retries=0)
+    tell(task.sim, "beta", RunEnded(run=task.run, error="card declined"))
+    tell(task.sim, "beta", PoolsChanged(pools=()))
+    task.sim.world.run(60 * SECOND)
+    task.deliver()
+    assert (task.hosts(), shown(task.sim, task.task)["error"]) == (["beta"], "card declined")
+
+
 def test_task_that_is_abandoned_and_submitted_again_waits_for_the_result():
     task = SlowResult()
     task.delayed |= {MessageType.TASK_CANCEL, MessageType.LEASE_RELEASE}
@@ -110,6 +139,18 @@ def test_task_that_is_abandoned_and_submitted_again_waits_for_the_result():
     task.deliver()
     task.poll()
     assert task.answers == [*["running"] * 31, "done"]
+
+
+def test_drain_counts_an_abandoned_run_until_its_action_has_ended():
+    task = SlowResult()
+    task.deliver()
+    tell(task.sim, "beta", EffectAsked(run=task.run, key="ship"))
+    task.sim.world.instruct = lambda host, order: None  # the agent is slow to stop
+    ask(task.sim, "alpha", TaskStop(task=task.task["id"], abandon=True))
+    task.sim.world.run(2 * SECOND)
+    assert ask(task.sim, "beta", Drain())["working"] == 1
+    tell(task.sim, "beta", RunEnded(run=task.run, error="cancelled"))
+    assert ask(task.sim, "beta", GetDrain())["working"] == 0
 
 
 def test_drain_counts_the_result_until_it_is_stored():
