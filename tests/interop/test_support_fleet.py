@@ -1,8 +1,11 @@
-"""examples/support runs on every machine of a fleet, and pays each refund once while all machines are replaced.
+"""examples/support runs on every machine of a fleet, and pays each refund once while machines are replaced.
 
-Each machine is a network namespace with a node and a front end. Three are voters, which are all replaced, and one is
-a worker. Clients reach the front ends over Unix sockets, and every machine always reaches the payment service,
-so a machine that is cut off from the fleet could still pay.
+Each machine is a network namespace with a node and a front end. Three are voters, and one is a worker. Clients reach
+the front ends over Unix sockets, and every machine always reaches the payment service, so a machine that is cut off
+from the fleet could still pay.
+
+CI replaces the leader, and `make soak` replaces every voter three times. In CI, test_rolling_replacement.py and
+test_shared_log.py replace every voter.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ import httpx
 import pytest
 
 from tests.support import pypi
+from tests.support.cases import in_soak
 from tests.support.documents import ROOT
 from tests.support.fleets import fleet, one_federation
 from tests.support.loopback import QUIET
@@ -32,7 +36,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.processes, pytest.mark.sandbox]
 
 EXAMPLE = ROOT / "examples" / "support"
 KEY, PORT, PATIENCE_S = "made-up-key", 8080, 400
-CLIENTS, REPLACEMENTS = 3, 9 if SOAK else 3
+CLIENTS = 3
 SOAK_AGENTS = ("triage", "billing") * SOAK  # on every voter; each takes seconds to import its framework
 
 
@@ -149,8 +153,9 @@ def read_reply(desk, home, task):
     return reply
 
 
-def test_each_refund_is_paid_once_while_every_machine_fails(tmp_path: Path, monkeypatch) -> None:
-    with fleet(tmp_path, 4 + REPLACEMENTS) as machines, ThreadPoolExecutor(CLIENTS) as threads:
+@pytest.mark.parametrize("replacements", [1, *in_soak(9)])
+def test_each_refund_is_paid_once_while_machines_fail(tmp_path: Path, monkeypatch, replacements: int) -> None:
+    with fleet(tmp_path, 4 + replacements) as machines, ThreadPoolExecutor(CLIENTS) as threads:
         url = f"http://{machines.lan.ipv4(machines.lan.count - 1)}:{PORT}"
         environment = {"PAYMENTS_URL": url, "OPENAI_API_KEY": KEY}
         for name, value in environment.items():
@@ -170,7 +175,7 @@ def test_each_refund_is_paid_once_while_every_machine_fails(tmp_path: Path, monk
             desk.isolate(desk.leader())
             customers.open_tickets()
             machines.lan.heal()
-            for replaced in range(REPLACEMENTS):
+            for replaced in range(replacements):
                 customers.open_tickets()
                 desk.wait_for_front_end(voters[-2])  # so that a lender of billing survives
                 oldest = voters[: 3 - replaced % 3]
