@@ -487,7 +487,7 @@ class Lending(Service):
         # This message must not overtake a result, or the borrower would restart the task. The result of a run that is
         # still stopping, or the answer to the next renewal, reports the end of the lease instead.
         is_stopping = run is not None and run.name in self._roster.stopping
-        if why and not (is_stopping or self._runs.is_holding_results(lent.borrower)):
+        if why and not (is_stopping or self._runs.owes_result(lent)):
             state = LeaseState(lease=lent.lease.id, alive=False, reason=str(why))
             self._direct.send(lent.borrower, MessageType.LEASE_STATE, state, now, out)
 

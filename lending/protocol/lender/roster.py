@@ -113,6 +113,7 @@ class LentLease:
     ends: Instant
     state: LentState | None = None
     run: Run | None = None
+    last_run: str = ""  # the name of the run that ended last
     decision: bytes | None = None  # the queens' decision that allocated it to the borrower
     budget_milli: int | None = None  # from the lease request
     backlog: dict[str, TaskOrder] = field(default_factory=dict)  # by the name of the run, the oldest first

@@ -249,10 +249,12 @@ class Runs(Service):
         """Return the number of runs in progress, including stopped ones that are still performing an effect."""
         return len(self._roster.runs.keys() | self._grants.holders())
 
-    def is_holding_results(self, peer: PeerId) -> bool:
-        """Return True if a result for this borrower, or for an earlier queen of its swarm, cannot be sent yet."""
-        nodes = self._context.speaks_for(self._context.successor_of(peer))
-        return any(map(self._questions.steps.has_endings, {peer, *nodes}))
+    def owes_result(self, lent: LentLease) -> bool:
+        """Return True if the result of the lease's last run cannot be sent yet.
+
+        The borrower would restart that run if it heard that the lease had ended or moved, so no task follows it.
+        """
+        return self._questions.steps.delays_ending(lent.last_run)
 
     def has_result(self, peer: PeerId, run: str) -> bool:
         """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
@@ -407,7 +409,7 @@ class Runs(Service):
 
     def _on_task(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
         lent = self._roster.leases[order.lease]
-        if self.knows(run_name(peer, order.run)) or now >= lent.ends:
+        if self.knows(run_name(peer, order.run)) or now >= lent.ends or (order.ahead and self.owes_result(lent)):
             self._turn_away(peer, order, now, out)
         elif lent.run is None:
             self._begin(lent, order, now, out)
@@ -626,8 +628,8 @@ class Runs(Service):
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
         result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
-        lent.room = result.room
-        if outcome == "lost" or result.others_wait:
+        lent.room, lent.last_run = result.room, run.name
+        if outcome == "lost" or result.others_wait or self.owes_result(lent):
             self._backlogs.give_back(lent, now, out)
         lines = self._output.unacknowledged(run.name)
         if not self._is_revision(run):

@@ -106,9 +106,9 @@ class StepRelay:
         """Return the number of once-only results that each borrower has yet to store."""
         return Counter(borrower_of(name) for name in self._open for _ in self.unstored(name))
 
-    def has_endings(self, peer: PeerId) -> bool:
-        """Return True if a TASK_RESULT for this borrower is waiting for once-only results."""
-        return any(borrower_of(name) == peer for name in self._endings)
+    def delays_ending(self, name: str) -> bool:
+        """Return True if the run's TASK_RESULT must wait for once-only results, or is waiting for them."""
+        return name in self._endings or bool(self.unstored(name))
 
     def send_ending(self, name: str, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Send a run's TASK_RESULT once its once-only results are stored.

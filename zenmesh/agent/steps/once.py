@@ -217,4 +217,4 @@ def _explain_unknown(key: str, before: str) -> str:
             f"either an earlier attempt started {key!r}, or the task was restored from a copy that may predate it,"
             " and its outcome is unknown: pass a `happened` callback to check whether it completed"
         )
-    return f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable"
+    return f"an earlier attempt started {key!r}, and its lender has not reported the outcome or that it stopped"

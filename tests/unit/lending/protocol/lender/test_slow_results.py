@@ -6,9 +6,11 @@ from lending.protocol.commands.task_commands import Drain, TaskStop
 from lending.protocol.effects.agent_io import EffectAsked, PoolsChanged, RunEnded, StepAsked, StepResult
 from lending.protocol.messages.task_messages import EffectAnswer
 from lending.protocol.migration.draining import GetDrain
+from mesh.protocol.events import Notice
 from tests.support.backed import backed, take_over
 from tests.support.borrower import refused
 from tests.support.lenders import ask, pool, shown, submit, tell, unbundled
+from tests.unit.lending.protocol.lender.test_backlogs import batch, finished, inputs, quick, until_runs
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
@@ -122,6 +124,24 @@ def test_failed_task_does_not_run_again_if_its_lease_ends_before_the_result_is_s
     task.sim.world.run(60 * SECOND)
     task.deliver()
     assert (task.hosts(), shown(task.sim, task.task)["error"]) == (["beta"], "card declined")
+
+
+def test_finished_task_of_a_batch_does_not_run_again_when_the_next_one_moves():
+    sim, agents = quick([61], beta=pool(), gamma=pool(count=2))
+    ask(sim, "gamma", Drain())
+    batch(sim, 70)
+    until_runs(sim, agents, 61)
+    sim.world.tamper = lambda _, __, sent: None if MessageType.STEP in dict(unbundled(sent.message)) else sent.message
+    result = StepAsked(run=agents.runs[60].order.run, call=1, name="pay", once=True, result=StepResult(b"1"))
+    sim.world.deliver(sim["beta"], Notice(body=result))
+    sim.world.run(SECOND // 50)
+    ask(sim, "gamma", Drain(undo=True))
+    sim.world.run(SECOND)
+    ask(sim, "beta", Drain())
+    sim.world.run(40 * SECOND)
+    sim.world.tamper = lambda _, __, sent: sent.message
+    assert {task.attempt for task in finished(sim)} == {1}
+    assert inputs(agents).count(60) == 1
 
 
 def test_task_that_is_abandoned_and_submitted_again_waits_for_the_result():
