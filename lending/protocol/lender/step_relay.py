@@ -98,9 +98,9 @@ class StepRelay:
         """Return True if the run has an unanswered request about a subtask."""
         return name in self._calls
 
-    def unstored(self, name: str) -> set[str]:
+    def unstored(self, name: str) -> list[str]:
         """Return the names of the run's once-only steps whose results the borrower has yet to store."""
-        return {entry.request.name for entry in self._open.get(name, {}).values() if entry.is_once_only_result}
+        return [entry.request.name for entry in self._open.get(name, {}).values() if entry.is_once_only_result]
 
     def count_unstored(self) -> Counter[PeerId]:
         """Return the number of once-only results that each borrower has yet to store."""
