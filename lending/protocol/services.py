@@ -143,6 +143,7 @@ def work_services(
         parts.conversations,
         parts.destinations,
         quota,
+        parts.outcomes,
         runs,
         runs.stopping,
         lending,

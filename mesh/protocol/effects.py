@@ -92,6 +92,7 @@ class RecordKind(IntEnum):
     HAD_KEYS = 157  # never in the journal
     PROPOSED_BACKUPS = 160
     ASKED_FAILOVER = 161
+    OUTCOME = 162
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -169,7 +169,7 @@ class Drain(Moves):
     moving: int
     """The number of moves in progress."""
     unstored: int
-    """The number of once-only results that borrowers have yet to store. They are lost if this node stops."""
+    """The number of once-only results that borrowers have yet to store. Their tasks wait for this node."""
     staying: list[Staying]
     """The work that cannot be moved."""
     results: int

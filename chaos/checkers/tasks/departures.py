@@ -26,7 +26,10 @@ from lending.protocol.copies.deletions import Deletion, Deletions
 from lending.protocol.copies.quota import Copy, DiskQuota
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.results import KeptResult
+from lending.protocol.lender.roster import borrower_of
 from lending.protocol.lender.runs import Runs
+from lending.protocol.lender.saved_outcomes import SavedOutcomes
+from lending.protocol.lender.step_relay import Outcome
 from lending.protocol.migration.target import Arrivals, Staged
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import InEvent
@@ -34,9 +37,10 @@ from mesh.protocol.node.node import Node
 from wire import cbor
 from wire.ids import PeerId
 
-_STORES = Runs, Conversations, Drafts, Reviews, DiskQuota, Arrivals
+_STORES = Runs, SavedOutcomes, Conversations, Drafts, Reviews, DiskQuota, Arrivals
 _BORROWER: dict[RecordKind, Callable[[bytes], str]] = {
     RecordKind.RUN_RESULT: lambda body: cbor.decode_as(body, KeptResult).peer,
+    RecordKind.OUTCOME: lambda body: borrower_of(cbor.decode_as(body, Outcome).run),
     RecordKind.TURN: lambda body: cbor.decode_as(body, Turn).conversation.borrower,
     RecordKind.CONVERSATION: lambda body: cbor.decode_as(body, Conversation).borrower,
     RecordKind.DRAFT: lambda body: cbor.decode_as(body, Draft).borrower,
@@ -72,7 +76,7 @@ def kept_for_former_members(node: Node) -> Iterator[str]:
     held += [("a forwarding address", borrower) for borrower, _ in roster.forwarding]
     held += [("a borrowed lease", peer) for peer in gone if services.find(Borrowing).leases_of(peer)]
     deleting = {peer for deletion in _deletions(node) for peer in deletion.peers}
-    kept = {(RecordKind.RUN_RESULT, peer) for peer in _expired(node)}
+    kept = {(kind, peer) for kind in (RecordKind.RUN_RESULT, RecordKind.OUTCOME) for peer in _expired(node)}
     for store in _STORES:
         records = (record for record in services.find(store).records() if not _is_own_to_review(node, *record))
         rows = ((kind, PeerId(_BORROWER[kind](body))) for kind, body in records)

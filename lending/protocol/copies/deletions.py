@@ -159,7 +159,9 @@ class Deletions(Service):
             self._try_later(now, out)
             return
         roots += lender.reviews.close_all(covers, now, out) if asked is None else lender.reviews.delete(covers)
-        roots += [] if deletion.keeps_results else lender.results.delete(covers)
+        if not deletion.keeps_results:
+            roots += lender.results.delete(covers)
+            lender.outcomes.delete(covers, now)
         roots += self._quota.delete(covers)
         roots += lender.drafts.delete(covers, out) + lender.conversations.delete(covers, out, forwards=asked is None)
         if not self._keeps_history(SwarmId(deletion.swarm)):

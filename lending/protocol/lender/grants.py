@@ -48,9 +48,9 @@ class HeldGrants:
         """Return the names of the runs whose agents may be performing an effect."""
         return self._held.keys()
 
-    def last_done(self, name: str) -> str | None:
-        """Return the key of the run's latest effect that was reported as done, if there is one."""
-        return self._done[name][-1].key if name in self._done else None
+    def last_done(self, name: str) -> list[str]:
+        """Return the keys of the run's latest effects that were reported as done."""
+        return [report.key for report in self._done.get(name, ())]
 
     def add(self, name: str, agent: str, request: EffectRequest, now: Instant) -> None:
         """Record that an agent has been granted an effect, and start the grant's timeout."""

@@ -77,7 +77,7 @@ class Questions:
     def finish_effect(self, name: str, key: str, now: Instant, out: Outbox) -> None:
         """Report to the borrower that the run has completed a once-only effect."""
         self.grants.finish(name, key, now, out)
-        if self._is_stopping:
+        if self._is_stopping or not self._direct.reaches(borrower_of(name)):
             self.steps.confirm_done(name, key, now, out)
 
     def expect_exception(self, now: Instant) -> None:
@@ -95,7 +95,7 @@ class Questions:
             if not self._direct.reaches(borrower_of(name)):
                 self._settle(name, number)
         for name in runs:
-            if (key := self.grants.last_done(name)) is not None:
+            for key in self.grants.last_done(name):
                 self.steps.confirm_done(name, key, now, out)
 
     def has_unfinished_effects(self, now: Instant) -> bool:

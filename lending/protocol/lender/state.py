@@ -18,6 +18,7 @@ from lending.protocol.lender.output import LiveOutput
 from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.results import Results
 from lending.protocol.lender.roster import Roster
+from lending.protocol.lender.saved_outcomes import SavedOutcomes
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, ToBorrowers
@@ -31,6 +32,7 @@ class LenderState:
         self.files = files
         self.output = LiveOutput(context, to_borrowers)
         self.questions = Questions(context, to_borrowers, self.output.written.flush)
+        self.outcomes = SavedOutcomes(context, self.questions.steps)
         self.roster = Roster(context, self.questions.is_calling)
         self.entitlement = Entitlement(context, self.roster)
         self.availability = Availability(context, ledger)

@@ -1,8 +1,8 @@
 """Relays an agent's step requests to its borrower, and resends each until it is answered.
 
 While the borrower is offline, the agent waits. The result of a once-only step cannot be computed again, so this node
-keeps resending it after the run has ended, and reports that end only afterwards. Nothing is stored on disk: if such a
-result is lost, the borrower treats the action's outcome as unknown.
+keeps resending it after the run has ended, and reports that end only afterwards. `saved_outcomes.py` keeps it across
+a restart. If it is lost nevertheless, the borrower treats the action's outcome as unknown.
 """
 
 from __future__ import annotations
@@ -13,16 +13,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.effects.agent_io import AnswerStep, StepAsked
+from lending.protocol.effects.agent_io import AnswerStep, StepAsked, StepResult
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.left_overs import LeftOvers
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
 from lending.protocol.messages.large_steps import PART_BYTES
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
-from lending.protocol.messages.task_messages import TaskResult
+from lending.protocol.messages.task_messages import EffectRequest, TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import Instruct
@@ -39,10 +40,21 @@ _OWN_CALL = -1  # the request is this node's own, and no agent waits for its ans
 _REPLACED = "a later request about the same call has replaced this one"
 
 
+class Outcome(Struct, frozen=True, array_like=True):
+    """A completed once-only action that its borrower has yet to store; the body of an OUTCOME record."""
+
+    run: str  # the run's name
+    key: str
+    at_ms: int
+    result: StepResult | None = None  # None if the action is not a step
+    value: bytes = b""  # of `result`, whose own field is too small for a large one
+
+
 class _Open(NamedTuple):
     request: StepRequest
     call: int  # the runtime's number for the request, or `_OWN_CALL`
     transfer: Upload | Download | None = None  # of a large result; `request.number` changes with each of its messages
+    at_ms: int = 0  # when an outcome was reported
 
     @property
     def size(self) -> int:
@@ -63,6 +75,12 @@ class _Open(NamedTuple):
     def outlives_run(self) -> bool:
         """Whether the borrower needs the request even if the run has been cancelled."""
         return self.completes_effect or (self.request.name == HAS_HANDLERS and self.request.result is not None)
+
+
+def _outcome_of(name: str, entry: _Open) -> Outcome:
+    if (result := entry.request.result) is None:
+        return Outcome(name, entry.request.name, entry.at_ms)
+    return Outcome(name, entry.request.name, entry.at_ms, replace(result, value=b""), result.value)
 
 
 @dataclass(slots=True)
@@ -89,6 +107,7 @@ class StepRelay:
         self._windows: dict[PeerId, _Window] = {}
         self._calls: dict[str, dict[str, int]] = {}  # by run and step name: the open request about a subtask
         self._endings: dict[str, TaskResult] = {}  # by run name: results that wait for once-only results
+        self.on_outcomes_changed: Callable[[Instant], None] = lambda now: None
 
     def has(self, name: str) -> bool:
         """Return True if the run has an unanswered request."""
@@ -127,13 +146,13 @@ class StepRelay:
         request = StepRequest(
             asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
-        entry = _Open(request, asked.call, start_upload(request))
+        entry = _Open(request, asked.call, start_upload(request), self._context.wall_ms(now))
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
         if run is None and not (had_grant if entry.completes_effect else entry.outlives_run):
             return
         if asked.subtask is not None:
             self._drop_earlier(asked, now, out)
-        self._add(asked.run, entry)
+        self._add(asked.run, entry, now)
         if run is None:
             self._keep(asked.run, entry, now)
         else:
@@ -141,15 +160,33 @@ class StepRelay:
         self._send(asked.run, entry, now, out)
 
     def confirm_done(self, name: str, key: str, now: Instant, out: Outbox) -> None:
-        """Look up an effect that the run has reported as done.
+        """Report an effect as done, and look it up, until the borrower answers.
 
         That report has no acknowledgement. However, the borrower handles messages in order, and answers a lookup only
         after it has persisted what came before.
         """
-        entry = _Open(StepRequest(name.rpartition("@")[0], self._number(), key, once=True), _OWN_CALL)
-        self._add(name, entry)
+        self.resume(Outcome(name, key, self._context.wall_ms(now)), now, out)
+
+    def resume(self, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        """Send an outcome for which no agent is waiting."""
+        name, result = outcome.run, outcome.result and replace(outcome.result, value=outcome.value)
+        request = StepRequest(name.rpartition("@")[0], self._number(), outcome.key, True, result)
+        entry = _Open(request, _OWN_CALL, start_upload(request), outcome.at_ms)
+        self._add(name, entry, now)
         self._keep(name, entry, now)
         self._send(name, entry, now, out)
+
+    def outcomes(self) -> list[Outcome]:
+        """Return the outcomes that borrowers have yet to store."""
+        entries = ((name, entry) for name, entries in self._open.items() for entry in entries.values())
+        return [_outcome_of(name, entry) for name, entry in entries if entry.completes_effect]
+
+    def drop_outcomes(self, matches: Callable[[Outcome], bool], now: Instant) -> None:
+        """Stop sending the outcomes that match."""
+        for name, entries in list(self._open.items()):
+            for number, entry in list(entries.items()):
+                if entry.completes_effect and matches(_outcome_of(name, entry)):
+                    self._settle(name, number, now)
 
     def has_unrecorded_effects(self) -> bool:
         """Return True if a reachable borrower has yet to confirm that it has stored an effect's outcome."""
@@ -206,7 +243,9 @@ class StepRelay:
     def _number(self) -> int:
         return 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
 
-    def _add(self, name: str, entry: _Open) -> None:
+    def _add(self, name: str, entry: _Open, now: Instant) -> None:
+        if entry.completes_effect:
+            self.on_outcomes_changed(now)
         self._open.setdefault(name, {})[entry.request.number] = entry
         if entry.request.subtask is not None:
             self._calls.setdefault(name, {})[entry.request.name] = entry.request.number
@@ -214,7 +253,7 @@ class StepRelay:
     def _continue(self, name: str, entry: _Open, is_left_over: bool, now: Instant, out: Outbox) -> None:
         """Send the next request of a transfer."""
         entry = entry._replace(request=replace(entry.request, number=self._number()))
-        self._add(name, entry)
+        self._add(name, entry, now)
         if is_left_over:
             self._keep(name, entry, now)
         self._send(name, entry, now, out)
@@ -233,6 +272,8 @@ class StepRelay:
 
     def _send(self, name: str, entry: _Open, now: Instant, out: Outbox) -> None:
         peer, request = borrower_of(name), entry.request
+        if entry.call == _OWN_CALL and request.result is None:
+            self._direct.send(peer, MessageType.EFFECT, EffectRequest(request.run, request.name, 0, True), now, out)
         if self._admit(name, entry):
             if request.question is not None or (request.subtask is not None and request.subtask.action == "start"):
                 stream, written = self._flush_stream(name, now, out)
@@ -275,8 +316,10 @@ class StepRelay:
                 self._context.timers.set(("step window", peer), now + 1, partial(self._send_queued, peer))
         self._context.timers.cancel(("step", number))
         self._left_overs.discard(name, number)
-        if (request := self._open[name].pop(number).request).subtask is not None:
-            del self._calls[name][request.name]
+        if (entry := self._open[name].pop(number)).completes_effect:
+            self.on_outcomes_changed(now)
+        if entry.request.subtask is not None:
+            del self._calls[name][entry.request.name]
             if not self._calls[name]:
                 del self._calls[name]
         if not self._open[name]:

@@ -38,7 +38,7 @@ LOOK_WHILE_MOVING = seconds(0.25)
 LOOK = seconds(2)
 FIRST_RETRY = seconds(15)
 LAST_RETRY = seconds(900)
-DELIVERY_WAIT = seconds(300)  # for the once-only results of runs that have left, which exist only in memory
+DELIVERY_WAIT = seconds(300)  # for the once-only results of runs that have left
 MAX_CONCURRENT_CONVERSATIONS = 8
 
 
@@ -203,8 +203,8 @@ class Draining(Service):
         if unstored and self._availability.draining and now >= self._deliver_by:
             names = ", ".join(sorted(map(self._context.name_of_peer, unstored)))
             why = (
-                f"{unstored.total()} once-only result(s) have not been stored by {names}, and will be lost if this"
-                " node stops. Check that they are online, and run `zenmesh drain --wait` again"
+                f"{unstored.total()} once-only result(s) have not been stored by {names}, whose tasks need this"
+                " node to deliver them. Check that they are online, and run `zenmesh drain --wait` again"
             )
             out.reply(request_id, Failure.rejected(why))
             return

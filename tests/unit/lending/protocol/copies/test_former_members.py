@@ -45,7 +45,16 @@ HANDLE_DEPARTED = {
     "offered",
     "transfers",
 }
-EMPTIED_BY_DELETIONS = {"conversations", "copies", "drafts", "lent", "received-requests", "reviews", "runs"}
+EMPTIED_BY_DELETIONS = {
+    "conversations",
+    "copies",
+    "drafts",
+    "lent",
+    "outcomes",
+    "received-requests",
+    "reviews",
+    "runs",
+}
 KEEP_THEIR_ROWS = {
     "absences": "its next look drops the row",
     "ballots": "they are this node's votes",
