@@ -48,10 +48,6 @@ class HeldGrants:
         """Return the names of the runs whose agents may be performing an effect."""
         return self._held.keys()
 
-    def last_done(self, name: str) -> list[str]:
-        """Return the keys of the run's latest effects that were reported as done."""
-        return [report.key for report in self._done.get(name, ())]
-
     def add(self, name: str, agent: str, request: EffectRequest, now: Instant) -> None:
         """Record that an agent has been granted an effect, and start the grant's timeout."""
         self._remove(name, request.key)
@@ -64,15 +60,15 @@ class HeldGrants:
         """Drop a grant whose completion is reported as a step. Return False if the run does not hold it."""
         return self._remove(name, key) is not None
 
-    def finish(self, name: str, key: str, now: Instant, out: Outbox) -> None:
-        """Report to the borrower that the run has completed the once-only effect `key`."""
-        self._remove(name, key)
+    def finish(self, name: str, key: str, now: Instant, out: Outbox) -> bool:
+        """Report to the borrower that the run has completed the effect `key`. Return True if it held the grant."""
         report = EffectRequest(name.rpartition("@")[0], key, 0, done=True)
         self._done[name] = [*self._done.get(name, ()), report][-MAX_REPORTS:]
         if len(self._done) > MAX_RUNS:
             del self._done[next(iter(self._done))]
         self._direct.send(borrower_of(name), MessageType.EFFECT, report, now, out)
         out.trace(TraceKind.EFFECT, run=report.run, step="completed", key=key)
+        return self.discard(name, key)
 
     def repeat_done(self, name: str, now: Instant, out: Outbox) -> None:
         """Resend a run's latest reports of completed effects. Call this before resending the run's result."""

@@ -6,7 +6,6 @@ Calls about other projects are the exception: they fail after a few seconds, so 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -76,16 +75,15 @@ class Questions:
 
     def finish_effect(self, name: str, key: str, now: Instant, out: Outbox) -> None:
         """Report to the borrower that the run has completed a once-only effect."""
-        self.grants.finish(name, key, now, out)
-        if self._is_stopping or not self._direct.reaches(borrower_of(name)):
+        if self.grants.finish(name, key, now, out):
             self.steps.confirm_done(name, key, now, out)
 
     def expect_exception(self, now: Instant) -> None:
         """Delay a stop, because a worker whose action has failed is about to add the exception to its history."""
         self._recording_until = now + RECORD_EXCEPTION
 
-    def prepare_stop(self, runs: Iterable[str], now: Instant, out: Outbox) -> None:
-        """Stop forwarding effect requests, and ask the borrowers of `runs` to confirm the completed effects.
+    def prepare_stop(self) -> None:
+        """Stop forwarding effect requests.
 
         A request that is already on its way is still answered. The borrower may have recorded the action as started,
         so not running it would leave its outcome unknown.
@@ -94,9 +92,6 @@ class Questions:
         for name, number in self._effect_requests():
             if not self._direct.reaches(borrower_of(name)):
                 self._settle(name, number)
-        for name in runs:
-            for key in self.grants.last_done(name):
-                self.steps.confirm_done(name, key, now, out)
 
     def has_unfinished_effects(self, now: Instant) -> bool:
         """Return True if an effect is running, or a reachable borrower is about to grant or record one."""

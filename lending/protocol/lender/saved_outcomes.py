@@ -20,7 +20,7 @@ from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
 
 SAVE_AFTER = SECOND
-BYTES_PER_S = 8 * MIB  # limits the writes, because each replaces the whole file
+BYTES_PER_S = 4 * MIB  # limits the writes, because each replaces the whole file
 
 
 class SavedOutcomes(Service):

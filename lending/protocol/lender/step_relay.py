@@ -54,7 +54,7 @@ class _Open(NamedTuple):
     request: StepRequest
     call: int  # the runtime's number for the request, or `_OWN_CALL`
     transfer: Upload | Download | None = None  # of a large result; `request.number` changes with each of its messages
-    at_ms: int = 0  # when an outcome was reported
+    at_ms: int | None = None  # only for the outcome of a granted action: when it was reported
 
     @property
     def size(self) -> int:
@@ -77,7 +77,9 @@ class _Open(NamedTuple):
         return self.completes_effect or (self.request.name == HAS_HANDLERS and self.request.result is not None)
 
 
-def _outcome_of(name: str, entry: _Open) -> Outcome:
+def _outcome_of(name: str, entry: _Open) -> Outcome | None:
+    if entry.at_ms is None or not entry.completes_effect:
+        return None
     if (result := entry.request.result) is None:
         return Outcome(name, entry.request.name, entry.at_ms)
     return Outcome(name, entry.request.name, entry.at_ms, replace(result, value=b""), result.value)
@@ -146,8 +148,9 @@ class StepRelay:
         request = StepRequest(
             asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
-        entry = _Open(request, asked.call, start_upload(request), self._context.wall_ms(now))
-        had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
+        entry = _Open(request, asked.call, start_upload(request))
+        if had_grant := entry.completes_effect and self._grants.discard(asked.run, asked.name):
+            entry = entry._replace(at_ms=self._context.wall_ms(now))
         if run is None and not (had_grant if entry.completes_effect else entry.outlives_run):
             return
         if asked.subtask is not None:
@@ -178,14 +181,14 @@ class StepRelay:
 
     def outcomes(self) -> list[Outcome]:
         """Return the outcomes that borrowers have yet to store."""
-        entries = ((name, entry) for name, entries in self._open.items() for entry in entries.values())
-        return [_outcome_of(name, entry) for name, entry in entries if entry.completes_effect]
+        found = (_outcome_of(name, entry) for name, entries in self._open.items() for entry in entries.values())
+        return list(filter(None, found))
 
     def drop_outcomes(self, matches: Callable[[Outcome], bool], now: Instant) -> None:
         """Stop sending the outcomes that match."""
         for name, entries in list(self._open.items()):
             for number, entry in list(entries.items()):
-                if entry.completes_effect and matches(_outcome_of(name, entry)):
+                if (outcome := _outcome_of(name, entry)) and matches(outcome):
                     self._settle(name, number, now)
 
     def has_unrecorded_effects(self) -> bool:

@@ -35,7 +35,7 @@ class Stopping(Service):
         return {PrepareStop: self._prepare}
 
     def _prepare(self, notice: PrepareStop, now: Instant, out: Outbox) -> None:
-        self._questions.prepare_stop(self._lender.roster.runs, now, out)
+        self._questions.prepare_stop()
         if self._questions.has_unfinished_effects(now):
             self._lender.availability.stops_ms = self._context.wall_ms(now) + notice.timeout_s * 1000
             self._lender.offers.publish(now, out)

@@ -281,8 +281,7 @@ class Steps(Service):
     ) -> StepAnswer:
         """Store a part of a large result, if its sender may store the step."""
         effect = self._store.effect(task.key, part.name) if part.once else None
-        holder = effect and effect.holder
-        if not (holds_task or (holder and (holder.run, holder.lender) == (part.run, peer))):
+        if not (holds_task or (effect and _may_complete(task, effect, part.run, peer))):
             return StepAnswer(part.run, part.number, refused=True)
         if (record := self._parts.new_record(task, part, self._context.wall_ms(now))) is not None:
             tally = self._tally(task)
@@ -305,8 +304,7 @@ class Steps(Service):
         effect = self._store.effect(task.key, request.name)
         if effect is None or effect.step is not None or request.result is None:
             return None if effect is None else effect.step
-        holder = effect.holder
-        if not (holds_task or (holder is not None and (holder.run, holder.lender) == (request.run, peer))):
+        if not (holds_task or _may_complete(task, effect, request.run, peer)):
             return None
         self._cancellations.on_action_done(task, now)
         try:
@@ -342,6 +340,15 @@ class Steps(Service):
                 del self._tallies[next(iter(self._tallies))]
             self._tallies[task.id, task.run] = tally
         return tally
+
+
+def _may_complete(task: Task, effect: Effect, run: str, peer: PeerId) -> bool:
+    """Return True if the run holds the effect's grant, or began the action and has lost the grant since."""
+    if (holder := effect.holder) is None:
+        return False
+    if holder.run == run:
+        return holder.lender == peer
+    return effect.run == run and (attempt := task.attempt_of(run)) is not None and attempt.lender == peer
 
 
 def _failure_name(task: Task, name: str) -> str:

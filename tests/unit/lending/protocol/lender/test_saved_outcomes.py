@@ -4,7 +4,7 @@ import pytest
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskRemove, TaskStop
-from lending.protocol.effects.agent_io import AnswerStep, EffectAsked, EffectDone, PrepareStop, StepAsked, StepResult
+from lending.protocol.effects.agent_io import AnswerStep, EffectAsked, EffectDone, StepAsked, StepResult
 from lending.protocol.lender.saved_outcomes import SavedOutcomes
 from lending.protocol.migration.draining import GetDrain
 from tests.support.lenders import ask, restart, tell
@@ -64,19 +64,39 @@ def test_large_result_is_replayed_after_two_restarts():
     assert [order.result for order in payment.orders if isinstance(order, AnswerStep)] == [result]
 
 
-def test_report_that_a_failing_connection_has_lost_is_saved_at_a_stop():
+def test_report_that_a_failing_connection_has_lost_is_saved():
     payment = Payment()
     world = payment.sim.world
     payment.tell(EffectAsked(run=payment.run, key="pay"))
     world.tamper = lambda host, peer, sent: None
     payment.tell(EffectDone(run=payment.run, key="pay"))
-    payment.tell(PrepareStop())
-    world.stop(payment.sim["beta"])
+    world.run(3 * SECOND)
+    world.crash(payment.sim["beta"])
     assert not payment.record().done
     world.tamper = lambda host, peer, sent: sent.message
     world.start(payment.sim["beta"])
     world.run(5 * SECOND)
     assert payment.record().done
+
+
+@pytest.mark.parametrize("kind", ["step", "once"])
+def test_outcome_of_an_action_that_was_never_granted_is_not_saved(kind):
+    payment = Payment()
+    payment.sim.world.stop(payment.sim["alpha"])
+    payment.tell(payment.finished(kind))
+    payment.sim.world.run(5 * SECOND)
+    assert saved(payment.sim) == 0
+
+
+def test_result_is_stored_after_a_timeout_has_given_its_grant_to_the_next_attempt():
+    task = SlowResult(timeout_ms=5000)
+    task.sim.world.stop(task.sim["beta"])
+    task.sim.world.run(60 * SECOND)
+    task.poll()
+    task.sim.world.start(task.sim["beta"])
+    task.deliver()
+    task.poll()
+    assert task.answers == ["unknown", "done"]
 
 
 def test_retry_elsewhere_waits_for_the_restarted_lenders_result():
