@@ -20,6 +20,7 @@ from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER
 from tests.support.sizes import memory_of
 
 BOUNDS = (
+    "borrower.steps.durable_steps.MAX_TALLIES",
     "coding.borrower.sent_requests.MAX_REQUESTS",
     "lender.grants.MAX_RUNS",
     "lender.lending.MAX_ANSWERS",
