@@ -124,8 +124,8 @@ class StepRelay:
         return [entry.request.name for entry in self._open.get(name, {}).values() if entry.is_once_only_result]
 
     def count_unstored(self) -> Counter[PeerId]:
-        """Return the number of once-only results that each borrower has yet to store."""
-        return Counter(borrower_of(name) for name in self._open for _ in self.unstored(name))
+        """Return the number of outcomes that each borrower has yet to store."""
+        return Counter(borrower_of(outcome.run) for outcome in self.outcomes())
 
     def delays_ending(self, name: str) -> bool:
         """Return True if the run's TASK_RESULT must wait for once-only results, or is waiting for them."""

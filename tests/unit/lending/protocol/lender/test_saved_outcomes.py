@@ -51,6 +51,15 @@ def test_outcome_reaches_a_borrower_that_was_offline_when_its_lender_ended(kind,
     assert saved(sim) == 0
 
 
+@pytest.mark.parametrize("kind", ["step", "once"])
+def test_drain_counts_an_outcome_until_the_borrower_has_stored_it(kind):
+    sim = paid_while_offline(lambda payment: payment.finished(kind)).sim
+    assert ask(sim, "beta", GetDrain())["unstored"] == 1
+    sim.world.start(sim["alpha"])
+    sim.world.run(30 * SECOND)
+    assert ask(sim, "beta", GetDrain())["unstored"] == 0
+
+
 def test_large_result_is_replayed_after_two_restarts():
     result = StepResult(b'"%s"' % (b"x" * 3_000_000), arguments="abc")
     payment = paid_while_offline(lambda one: StepAsked(run=one.run, call=1, name="pay", once=True, result=result))
